@@ -1,6 +1,8 @@
-//! Faults 33 to 38 on real processes: one bit of one file of one node is flipped, or its state is changed behind
-//! its back. The cluster loses nothing; the node is as it was, or it is out and says so, and one command brings it
-//! back. Never is it silently wrong.
+//! Corrupts the data of one node in a cluster of real processes, by flipping a bit in a file (faults 33 to 35 in
+//! `docs/fault-report.md`) or by editing its stored state.
+//!
+//! The cluster must lose no job. The node must either keep serving correct data, or report the damage and stop serving
+//! until `trellis rebuild` repairs it.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +21,7 @@ use trellis_tests::{Client, Load, Roles, get, rounds, status};
 use trellis_types::{JobId, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// What a file is, and whether a path in a node's folder is that of such a file.
+/// The name of a kind of file, and a predicate that matches its paths relative to the data directory.
 type FileKind = (&'static str, fn(&str) -> bool);
 
 const FILE_KINDS: [FileKind; 9] = [
@@ -46,10 +48,10 @@ const FILE_KINDS: [FileKind; 9] = [
     ("format", |path| path == "FORMAT"),
 ];
 
-/// Longer than forming, a node lease, and catching up on a busy machine.
+/// Long enough for a bootstrap, a node lease and catching up on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Looks until it finds.
+/// Polls until `poll` succeeds, and panics with its last error after [`TIMEOUT`].
 fn wait_until<T>(description: &str, mut poll: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -64,10 +66,12 @@ fn wait_until<T>(description: &str, mut poll: impl FnMut() -> Result<T, String>)
     }
 }
 
-/// A cluster with jobs that stay, in every kind of file.
+/// A three-node cluster with long-lived jobs and a snapshot, so that each node has log, state and snapshot files to
+/// corrupt.
 struct FilledCluster {
     cluster: Cluster,
     binary: PathBuf,
+    /// The body of each long-lived job.
     jobs: BTreeMap<JobId, String>,
 }
 
@@ -79,7 +83,7 @@ impl FilledCluster {
         let mut client = Client::for_tube(cluster.address(0), &tube).expect("a client");
         let mut jobs = BTreeMap::new();
         for number in 0..40 {
-            // Some go to blob files.
+            // Every other body is large, so that it is stored in a blob file.
             let body = format!("{number} ").repeat(if number % 2 == 0 { 3 } else { 3_000 });
             jobs.insert(client.put(&body, 0).expect("a put"), body);
         }
@@ -96,7 +100,7 @@ impl FilledCluster {
         self.cluster.data_dir().join(format!("node-{node}"))
     }
 
-    /// kill -9; returns when nobody answers any more. `trellis local` starts it again after three seconds.
+    /// Kills the node and waits until its admin port stops responding. `trellis local` restarts it after three seconds.
     fn kill(&self, node: u16) {
         self.cluster.kill(node).expect("the node was running");
         wait_until("end of the process", || {
@@ -118,7 +122,7 @@ impl FilledCluster {
             .expect("the binary runs")
     }
 
-    /// One on every node, so that state and snapshots have files.
+    /// Takes a snapshot on every node, so that the state and snapshot directories contain files.
     fn take_snapshots(&self) {
         for node in 0..3 {
             wait_until("snapshot", || {
@@ -135,7 +139,8 @@ impl FilledCluster {
         }
     }
 
-    /// Whether all jobs that stay are what they were, asked of `node`.
+    /// Peeks at every long-lived job through `node`. Returns an error if the node is unavailable, and panics if a job
+    /// is missing or has a wrong body.
     fn check_jobs(&self, node: u16) -> io::Result<()> {
         let mut client = Client::connect(self.cluster.address(node))?;
         for (job, body) in &self.jobs {
@@ -156,20 +161,21 @@ impl FilledCluster {
         Ok(())
     }
 
-    /// The same, once no election is in the way.
+    /// Repeats [`Self::check_jobs`] until the node is available, for example after an election.
     fn wait_for_jobs(&self, node: u16) {
         wait_until("jobs that stay", || {
             self.check_jobs(node).map_err(|error| error.to_string())
         });
     }
 
-    /// Why the node is out, if it is. `said` is how much the nodes had said before.
+    /// Returns why the node is quarantined or refuses to start, if either is the case. The first `log_offset` bytes of
+    /// the cluster's log are ignored.
     fn failure_reason(&self, node: u16, log_offset: usize) -> Option<String> {
         let address = self.cluster.admin_address(node);
         if let Ok(state) = status(address) {
             return state["quarantined"].as_str().map(str::to_owned);
         }
-        // It ends with one sentence, again and again.
+        // A node that refuses to start has no admin port, but it logs the reason at each restart.
         let log = self.cluster.log();
         let is_refusal = |line: &&str| {
             let names_data_dir = line.contains(&format!("node-{node} "));
@@ -186,7 +192,7 @@ impl FilledCluster {
                 .is_ok_and(|state| state["doors_open"] == true)
     }
 
-    /// All three vote, serve, and have the same state.
+    /// Waits until all three nodes are voters, serve clients and report the same digest.
     fn wait_until_healthy(&self) {
         wait_until("peace", || {
             let mut statuses = Vec::new();
@@ -217,7 +223,8 @@ impl FilledCluster {
         });
     }
 
-    /// The one command, whichever way: with the folder, or by asking the node.
+    /// Runs `trellis rebuild` until it succeeds: through the node's admin port if `online`, and otherwise on its data
+    /// directory.
     fn rebuild(&self, node: u16, online: bool) {
         let (dir, url) = (self.data_dir(node), self.url(node));
         wait_until("rebuilding", || {
@@ -234,7 +241,7 @@ impl FilledCluster {
     }
 }
 
-/// Every file of a node's folder, by its path in it.
+/// Returns the sorted relative paths of all non-empty files under `dir`.
 fn list_files(dir: &Path) -> Vec<String> {
     let mut paths = Vec::new();
     let mut pending = vec![dir.to_owned()];
@@ -255,11 +262,11 @@ fn list_files(dir: &Path) -> Vec<String> {
     paths
 }
 
-/// A bit that was flipped in place, as a disk does it: other names of the file see it, too.
+/// A bit that was flipped in place, as a faulty disk would do it. Hard links to the file see it too.
 struct BitFlip {
     file: fs::File,
     bit: usize,
-    /// What the file held then.
+    /// The file's contents right after the flip.
     damaged: Vec<u8>,
 }
 
@@ -275,9 +282,10 @@ impl BitFlip {
         flip
     }
 
-    /// Where nobody met the bit it waits for whoever reads that block next, perhaps when another node's data is gone as
-    /// well: two nodes damaged at once are more than three can bear, and another story. The file may have been
-    /// written anew meanwhile, and then the bit is gone.
+    /// Restores the bit, unless the file has changed since the flip.
+    ///
+    /// An undetected flip could otherwise surface in a later round, while another node is damaged too. A three-node
+    /// cluster does not tolerate two damaged nodes.
     fn undo(&self) {
         if Self::content(&self.file) == self.damaged {
             self.write(self.damaged[self.bit / 8] ^ (1 << (self.bit % 8)));
@@ -361,7 +369,7 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
                     status(filled.cluster.admin_address(victim))
                 ));
             }
-            // It serves: then everything it has must be right, or it notices when it is asked.
+            // The node is serving, so it must either return every job intact or detect the damage when it reads one.
             match filled.check_jobs(victim) {
                 Ok(()) => Ok(None),
                 Err(error) => Err(error.to_string()),
@@ -415,7 +423,7 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
     }));
 }
 
-/// The number of a flipped bit in a file of that kind in the list of faults.
+/// Returns the number in `docs/fault-report.md` of a bit flip in this kind of file.
 fn fault_number(kind: &str) -> u32 {
     match kind.split(':').next() {
         Some("log") => 33,
@@ -424,7 +432,7 @@ fn fault_number(kind: &str) -> u32 {
     }
 }
 
-/// A line for `make fault-report`, if `TRELLIS_RESULTS` names the folder of results.
+/// Appends a result for `make fault-report` to a file in the directory `TRELLIS_RESULTS`, if that is set.
 fn record_result(line: &Value) {
     use io::Write as _;
     let Some(dir) = std::env::var_os("TRELLIS_RESULTS").map(PathBuf::from) else {
@@ -446,7 +454,7 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
     let victim = Roles::discover(&filled.cluster).followers[0];
     let old_id = node_id(&filled, victim);
     filled.cluster.kill(victim).expect("the node was running");
-    // The kernel lets go of the folder when the process is gone to its last thread.
+    // Retry, because the kernel releases the directory's lock only when the last thread of the process has exited.
     let job = wait_until("folder that nobody has", || {
         corrupt_job_priority(&filled.data_dir(victim)).map_err(|error| error.to_string())
     });
@@ -478,7 +486,7 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
         assert!(filled.is_ready(node), "node {node}");
     }
 
-    // It remembers, and neither asks for votes nor gets office.
+    // The quarantine survives a restart, and leadership cannot be transferred to the node.
     filled.kill(victim);
     assert_eq!(wait_until("quarantine", quarantined), reason);
     let others: Vec<_> = (0..3).filter(|node| *node != victim).collect();
@@ -506,8 +514,8 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
     assert!(filled.data_dir(victim).join("evidence").exists());
 }
 
-/// Found under load: the process saw that its folder was being rebuilt, found it in use, and ended,
-/// and the answer of `trellis rebuild` with it.
+/// A quarantined node must not exit when it finds its data directory locked by a rebuild. Its exit would lose the
+/// response to `trellis rebuild`.
 #[test]
 fn a_quarantined_node_keeps_running_while_it_is_rebuilt() {
     let filled = FilledCluster::new();
@@ -524,7 +532,7 @@ fn a_quarantined_node_keeps_running_while_it_is_rebuilt() {
     println!("  out: {}", wait_until("quarantine", quarantined));
     let pid = filled.cluster.pid(victim).expect("the node is running");
 
-    // Somebody rebuilds it, on a disk that takes its time.
+    // Imitate a slow rebuild: hold the directory's lock, and mark the directory as being rebuilt.
     let lock = fs::File::options().write(true).open(dir.join("LOCK"));
     let lock = lock.expect("a lock");
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).expect("the lock is free");

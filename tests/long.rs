@@ -1,4 +1,4 @@
-//! Stories that take minutes or a lot of memory. `make soak` tells them; see `Cargo.toml`.
+//! Tests that take minutes or need a lot of memory. Only `make soak` runs them; see `Cargo.toml`.
 
 use std::{
     env, fs, io,
@@ -18,7 +18,7 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
-/// The table of design 9, and that the cluster is whole afterwards.
+/// Checks the table in design 9 on a node that has lost its majority, and that the cluster recovers afterwards.
 #[test]
 fn two_of_three_freeze_for_twenty_seconds() {
     let binary = trellis_binary().expect("the binary was built");
@@ -53,10 +53,10 @@ fn two_of_three_freeze_for_twenty_seconds() {
         ttr: Seconds(60),
         body: Bytes::from_static(b"x"),
     };
-    // The node does not know yet: this one is handed to the leader, and nobody knows what becomes of it.
+    // The node has not noticed the failure yet. It forwards this put to the leader, so the outcome is unknown.
     in_doubt_producer.send(&put).expect("sent");
-    // The stream to the leader is given up after two seconds of silence, and the leader is not
-    // believed in any more: what comes now is not handed to anybody.
+    // After two seconds without a ping, the node closes its forward stream and considers the leader lost. Later
+    // commands reach no leader.
     thread::sleep(Duration::from_millis(2300).saturating_sub(started_at.elapsed()));
     let admin = cluster.admin_address(roles.followers[0]);
     wait_for("node that knows no leader", || {
@@ -153,7 +153,7 @@ fn two_of_three_freeze_for_twenty_seconds() {
     );
 }
 
-/// An idle cluster is idle: it pings, and that is all.
+/// An idle cluster only exchanges pings and heartbeats.
 #[test]
 fn an_idle_cluster_uses_little_cpu() {
     const SECONDS: u64 = 20;
@@ -165,7 +165,7 @@ fn an_idle_cluster_uses_little_cpu() {
             .map(|node| cpu_seconds(&cluster, node).expect("the node is running"))
             .sum()
     };
-    // What a start costs is over.
+    // Let the startup work finish.
     thread::sleep(Duration::from_secs(5));
     let before = cpu_used();
     thread::sleep(Duration::from_secs(SECONDS));
@@ -174,7 +174,7 @@ fn an_idle_cluster_uses_little_cpu() {
         "three idle nodes use {:.1} % of a core together",
         100.0 * share
     );
-    // The goal is 2 %; a machine that does something else at the same time makes every switch dearer.
+    // The target is 2%. The bound is looser because other load on the machine makes context switches more expensive.
     assert!(share < 0.05, "{share}");
 }
 
@@ -198,7 +198,7 @@ fn cpu_seconds(cluster: &Cluster, node: u16) -> io::Result<f64> {
     Ok((ticks() + ticks()) / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// A million jobs, and all nodes start again.
+/// Also prints the memory per job and the time that the restart takes.
 #[test]
 fn a_million_jobs_survive_a_restart() {
     const JOBS: usize = 1_000_000;
@@ -297,10 +297,11 @@ fn resident_bytes(cluster: &Cluster, node: u16) -> io::Result<u64> {
         .ok_or_else(|| io::Error::other("no VmRSS"))
 }
 
-/// Promise P8: the leader's wall clock is stepped by an hour, forth and back; its monotonic clock is not.
+/// Checks P8: the leader's wall clock is set an hour ahead, an hour behind, and back to the true time. Its monotonic
+/// clock is unaffected.
 #[test]
 fn a_wall_clock_step_neither_shortens_nor_extends_timers() {
-    // Where Debian puts what belongs to one architecture.
+    // Debian installs libraries in a directory per architecture.
     let library = format!(
         "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
         env::consts::ARCH
@@ -345,7 +346,7 @@ fn a_wall_clock_step_neither_shortens_nor_extends_timers() {
             PendingTimer::pause(address, &tube(&format!("paused-{name}"))),
         ];
         set_clock(roles.leader as u8, step);
-        // All three are waited for at the same time.
+        // Wait for all three timers concurrently.
         let waiters = timer.map(|timer| thread::spawn(move || timer.wait_for_expiry()));
         for waiter in waiters {
             let (kind, elapsed) = waiter.join().expect("no panic");
@@ -358,14 +359,15 @@ fn a_wall_clock_step_neither_shortens_nor_extends_timers() {
     }
 }
 
-/// Something that takes four seconds, and a worker who waits for the job that it gives free.
+/// A running four-second timer (a delay, TTR or pause), and a worker that reserves the job when the timer expires.
 struct PendingTimer {
     kind: &'static str,
     job: JobId,
-    /// Just before the command that started the time was sent, so that nothing looks late for early.
+    /// Taken just before the command that starts the timer is sent, so that a correct timer cannot appear to fire
+    /// early.
     started_at: Instant,
     worker: Client,
-    /// Whoever holds the job keeps its connection.
+    /// Keeps the connection with the reservation open, because closing it would release the job before its TTR expires.
     _holder: Option<Client>,
 }
 
@@ -427,7 +429,7 @@ impl PendingTimer {
         Self::new("pause", job, started_at, worker)
     }
 
-    /// Waits for the job: what it was, and how long it took.
+    /// Waits for the job and deletes it. Returns the kind of timer and the elapsed time.
     fn wait_for_expiry(mut self) -> (&'static str, Duration) {
         let found = self
             .worker

@@ -1,13 +1,13 @@
-//! Test tools: whole clusters of real processes on real disks, broken in every way that this machine
-//! allows, under a recorded load that the checker then decides about.
+//! Chaos tests: they inject faults into clusters of real processes under a recorded workload, and pass the history to
+//! the checker.
 //!
-//! An [`Arena`] is the place: networks, disks, clocks and processes. A [`Nemesis`] breaks one thing
-//! there, shows that it is broken, and mends it. A [`Story`] says which of them, one after the
-//! other or two at a time; [`tell`] plays it and returns an [`Account`], from which [`report`]
-//! makes the fault report.
+//! A [`Cluster`] owns the processes and their networks, disks and clocks. A [`Nemesis`] injects one fault into it,
+//! verifies that the fault took effect, and heals it. A [`Scenario`] is a sequence of steps, each with one nemesis or
+//! two overlapping ones. [`run_scenario`] runs it and returns a [`RunResult`], and [`report`] generates the fault
+//! report from stored results.
 //!
-//! Architecture invariant: a run whose nemesis did nothing, or whose clients were told too little,
-//! is rejected and never passes.
+//! Architecture invariant: a run never passes if a nemesis had no effect or too few operations were acknowledged.
+//! Unless it found a violation, such a run is inconclusive.
 
 mod cluster;
 mod nemesis;

@@ -1,4 +1,4 @@
-//! `trellis-chaos`: tells stories of broken clusters, and writes the fault report.
+//! `trellis-chaos`: runs chaos scenarios and writes the fault report.
 
 use std::{
     path::PathBuf,
@@ -14,10 +14,10 @@ use trellis_chaos::{
 };
 use trellis_testkit::network::Network;
 
-/// How long all stories and some pairs take together.
+/// By default, the fixed scenarios run first, and then random ones until this many minutes have passed in total.
 const DEFAULT_MINUTES: u64 = 20;
 
-/// Pairs of nemeses in one drawn story.
+/// The number of steps in a random scenario. Each step is a pair of nemeses.
 const PAIRS_PER_SCENARIO: usize = 3;
 
 /// Real clusters, broken in every way that this machine allows.
@@ -160,7 +160,7 @@ fn run(command: CliCommand) -> Result<bool> {
     }
 }
 
-/// A run of several stories.
+/// Runs scenarios one after another and collects their results.
 struct Runner {
     settings: Settings,
     results_file: Option<PathBuf>,
@@ -203,7 +203,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Pairs by the seed until the time is over.
+    /// Runs random scenarios, generated from `seed`, until `time_limit` has passed since the runner started.
     fn run_random(&mut self, seed: u64, time_limit: Duration) -> Result<()> {
         let mut random = StdRng::seed_from_u64(seed);
         while self.started_at.elapsed() <= time_limit {
@@ -214,6 +214,7 @@ impl Runner {
         Ok(())
     }
 
+    /// Prints the totals and returns whether all runs passed.
     fn print_summary(&self) -> bool {
         let count = |verdict| {
             self.results
@@ -256,7 +257,7 @@ impl Runner {
     }
 }
 
-/// The commit of the source, with a mark if it was changed since.
+/// Returns the short hash of `HEAD`, with a suffix if tracked files have uncommitted changes.
 fn git_commit() -> String {
     let git = |args: &[&str]| {
         let output = Command::new("git").args(args).output().ok()?;

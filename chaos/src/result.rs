@@ -1,4 +1,4 @@
-//! What came of a story: one line of JSON, from which the report is made.
+//! The result of a chaos run, which is the input of the fault report.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,103 +11,98 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use trellis_checker::history::{self, Nanos, Record};
 
-/// What came of a story.
+/// The result of one run of a scenario, stored as one line of JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunResult {
-    /// `chaos`.
+    /// The test suite: `chaos`, or `disks` for a result of `trellis-chaos-disk`.
     pub instrument: String,
-    /// Which story.
+    /// The name of the scenario.
     pub story: String,
-    /// Whether clients also came through HAProxy.
+    /// Whether some clients connected through HAProxy.
     #[serde(default)]
     pub balanced: bool,
     /// Whether the cluster had two groups.
     #[serde(default)]
     pub groups: bool,
-    /// What the managed workload did, in numbers.
+    /// The counters of the managed queue workload, by name.
     #[serde(default)]
     pub managed: BTreeMap<String, u64>,
-    /// What replays it.
+    /// The seed that repeats the run's faults.
     pub seed: u64,
-    /// The version of the binary, and the commit of the source.
+    /// The version of the server binary, followed by the Git commit of the source.
     pub version: String,
-    /// When it began, seconds since 1970.
+    /// The start time, in seconds since the Unix epoch.
     pub at: u64,
-    /// How long the load ran, in seconds.
+    /// How long the workload ran, in seconds.
     pub seconds: f64,
-    /// Of these, in how many nobody could be served, or few: the fault is made for that, or the two of a
-    /// pair left no majority of whole nodes.
+    /// The part of `seconds` for which no minimum rate is required. It covers the steps whose faults are meant to stop
+    /// or slow the service, and those whose two faults together affected a majority.
     pub outage_seconds: f64,
-    /// Answers in those seconds.
+    /// The number of replies during `outage_seconds`.
     #[serde(default)]
     pub outage_answers: u64,
-    /// Operations that were acknowledged.
+    /// The number of operations that were acknowledged.
     pub acknowledged: u64,
-    /// Operations whose outcome stayed unknown.
+    /// The number of operations whose outcome the client never learned.
     pub unknown: u64,
-    /// Invariants that were decided.
+    /// The invariants that the checker verified.
     pub invariants: Vec<String>,
-    /// Each thing that was broken.
+    /// The faults that were injected.
     pub faults: Vec<FaultRecord>,
-    /// What is said of it.
     pub verdict: RunVerdict,
-    /// Why, if it is not sound.
+    /// The reasons why the run did not pass.
     pub why: Vec<String>,
-    /// Where the history and the logs are, if it is not sound.
+    /// The directory in which the history and the logs were saved, if the run did not pass or `--keep-all` was given.
     pub kept: Option<PathBuf>,
 }
 
-/// One thing that was broken.
+/// One injected fault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FaultRecord {
-    /// Its number in the list of faults.
+    /// The fault's number in the fault report.
     pub fault: u32,
-    /// The nemesis.
+    /// The name of the nemesis.
     pub kind: String,
-    /// The nemesis during which it happened, or that happened during it.
+    /// The name of the other nemesis, if the fault was one of a pair.
     pub with: Option<String>,
-    /// What was seen of it.
+    /// A description of the effect that the nemesis observed.
     pub seen: String,
-    /// The nodes concerned.
+    /// The names of the affected nodes.
     pub nodes: Vec<String>,
-    /// When it began and when everything was well again, on the run's clock.
+    /// When the injection began, on the history's clock.
     pub from: Nanos,
-    /// As `from`.
+    /// When all nodes were ready again, or `Nanos::MAX` if the step ended with an error.
     pub to: Nanos,
-    /// The longest time meanwhile in which no client of the other nodes (of any node, if all were
-    /// concerned) was acknowledged anything, in milliseconds.
+    /// The longest time between `from` and `to` without an acknowledgement on the unaffected nodes. If those
+    /// acknowledged nothing in that time, all nodes count.
     pub gap_ms: u64,
 }
 
-/// What is said of a run.
+/// Whether a run passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RunVerdict {
-    /// It proves something, and nothing was broken in it.
+    /// Passed: the faults took effect, enough operations were acknowledged, and no invariant was violated.
     Sound,
-    /// A promise was broken.
+    /// Failed: an invariant was violated, or the cluster did not recover.
     Broken,
-    /// It proves nothing.
+    /// Inconclusive: no violation was found, but a nemesis failed or the workload did too little, for example.
     Rejected,
 }
 
 impl RunResult {
-    /// The command that tells the story again.
+    /// Returns the shell command that repeats the run.
     pub fn replay_command(&self) -> String {
         format!("make chaos SEED={} STORY='{}'", self.seed, self.story)
     }
 
-    /// Acknowledged operations in each second in which nothing kept the whole cluster from them.
+    /// Returns the number of acknowledged operations per second, excluding outages.
     pub fn rate(&self) -> f64 {
         let acknowledged = self.acknowledged.saturating_sub(self.outage_answers);
         acknowledged as f64 / (self.seconds - self.outage_seconds).max(1.0)
     }
 
-    /// Adds the line to a file of results.
-    ///
-    /// # Errors
-    ///
-    /// As the file system has it.
+    /// Appends the result to a file as one line of JSON. Creates the file and its directory if necessary.
     pub fn append_to(&self, path: &Path) -> Result<()> {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
@@ -119,16 +114,12 @@ impl RunResult {
     }
 }
 
-/// When clients were acknowledged something, by node.
+/// The times at which clients received acknowledgements, by the node to which they were connected.
 #[derive(Debug, Default)]
 pub(crate) struct AckTimes(BTreeMap<String, Vec<Nanos>>);
 
 impl AckTimes {
-    /// Reads it from a history.
-    ///
-    /// # Errors
-    ///
-    /// The history can't be read.
+    /// Reads the times from a history file. Refusals and `INTERNAL_ERROR` do not count as acknowledgements.
     pub(crate) fn from_history(history: &Path) -> Result<Self> {
         let input = io::BufReader::new(fs::File::open(history)?);
         let mut connection_nodes: BTreeMap<u64, String> = BTreeMap::new();
@@ -161,8 +152,8 @@ impl AckTimes {
         Ok(ack_times)
     }
 
-    /// The longest time between `from` and `to` in which no client of another node than `but` was
-    /// acknowledged anything; of any node, if no other was asked anything.
+    /// Returns the longest time between `from` and `to` without an acknowledgement on any node outside `excluded`. If
+    /// those nodes acknowledged nothing in that time, it considers all nodes instead.
     pub(crate) fn longest_gap(&self, excluded: &BTreeSet<String>, from: Nanos, to: Nanos) -> Nanos {
         let times_of = |include: &dyn Fn(&String) -> bool| {
             let nodes = self.0.iter().filter(|(node, _)| include(node));

@@ -1,3 +1,13 @@
+//! Runs one scenario and determines its verdict.
+//!
+//! A run launches a cluster, starts the workload, and executes the steps in order. Each step injects its faults, heals
+//! them, and waits until all nodes are ready. The run then drains the remaining jobs, compares the nodes' digests, and
+//! passes the history to the checker.
+//!
+//! The first step that returns an error ends the sequence. An error from a nemesis makes the run inconclusive, whereas
+//! a cluster that does not become ready after a step fails it. A violation takes precedence over an inconclusive
+//! result.
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -22,37 +32,38 @@ use crate::{
     scenario::{Scenario, Step},
 };
 
-/// Load before the first act.
+/// How long the workload runs before the first step.
 const WARM_UP: Duration = Duration::from_secs(3);
 
-/// Calm behind each act, so that what it left behind shows.
+/// How long the workload runs without faults after each step, so that any lasting damage can show.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// How long everything may take to drain.
+/// How long the clients may take to consume the remaining jobs at the end.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How stories are told.
+/// The settings that apply to all scenarios of one invocation.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The program of the nodes.
+    /// The path of the server binary.
     pub binary: PathBuf,
-    /// The workload's profile.
+    /// The name of the workload profile.
     pub profile: String,
-    /// Operations that must be acknowledged in each second in which there is somebody to do so.
+    /// The minimum number of acknowledged operations per second, averaged over the time without outages.
     pub rate_min: f64,
-    /// What of the source this is.
+    /// The Git commit of the source, which is stored in the results.
     pub commit: String,
-    /// Where histories and logs of stories go that are not sound.
+    /// The directory in which the history and logs of a run are saved if it does not pass.
     pub keep_dir: PathBuf,
-    /// Whether those of sound ones go there, too.
+    /// Whether to save them for runs that pass too.
     pub keep_all: bool,
 }
 
-/// Plays a story from its first node to the checker's word, with a line for each step.
+/// Runs a scenario on a new cluster and returns its result. `log` receives progress messages.
 ///
 /// # Errors
 ///
-/// The place could not even be made. Whatever goes wrong after that is in the account.
+/// Fails if the cluster or the workload cannot be started, or the history cannot be read or saved. Errors during the
+/// steps are reported in the result instead.
 pub fn run_scenario(
     scenario: &Scenario,
     seed: u64,
@@ -116,7 +127,7 @@ pub fn run_scenario(
     }
     set_verdict(&mut result, &verdict, failures, settings.rate_min);
     if result.verdict != RunVerdict::Sound || settings.keep_all {
-        // A name may be as long as the story; a folder's may not.
+        // A name that lists many steps can be too long for a directory name.
         let name: String = scenario.name.chars().take(100).collect();
         let kept_dir = settings
             .keep_dir
@@ -128,7 +139,7 @@ pub fn run_scenario(
     Ok(result)
 }
 
-/// What the checker decides of a story.
+/// Returns the names of the invariants that the checker verifies for this scenario.
 fn checked_invariants(scenario: &Scenario) -> Vec<String> {
     let sharded = Invariant::SHARDED.iter();
     let sharded = sharded.filter(|_| scenario.setup().sharded);
@@ -139,12 +150,12 @@ fn checked_invariants(scenario: &Scenario) -> Vec<String> {
     all.map(ToString::to_string).collect()
 }
 
-/// What went wrong beside the checker.
+/// The problems that the runner itself observed, as opposed to the checker's findings.
 #[derive(Debug, Default)]
 struct Failures {
-    /// A promise was broken in sight.
+    /// Errors that fail the run, such as a cluster that does not recover or digests that differ.
     violations: Vec<String>,
-    /// A nemesis did nothing, or something else than it should.
+    /// Errors that make the run inconclusive, such as a nemesis that had no effect.
     inconclusive: Vec<String>,
 }
 
@@ -157,13 +168,13 @@ impl Failures {
     }
 }
 
-/// Whose fault it is that an act did not end well.
+/// The error that ended a step, classified by whether it is attributed to the nemesis or to the cluster.
 enum StepError {
     Nemesis(Error),
     Cluster(Error),
 }
 
-/// A story that is being told.
+/// The state of a scenario while it runs.
 struct ScenarioRun<'a> {
     cluster: Cluster,
     random: StdRng,
@@ -174,7 +185,7 @@ struct ScenarioRun<'a> {
 }
 
 impl ScenarioRun<'_> {
-    /// Breaks, waits, mends, and waits until all is well.
+    /// Injects the step's faults, lets them last, heals them, and waits until all nodes are ready.
     fn run_step(&mut self, step: &Step) -> Result<(), StepError> {
         let start = Instant::now();
         let replies_before = self.reply_count();
@@ -188,7 +199,7 @@ impl ScenarioRun<'_> {
             let mut nemesis = (kind.create)();
             self.cluster.select_random_group(&mut self.random);
             let fault_index = self.inject_fault(kind, nemesis.as_mut(), Some(step.outer))?;
-            // Each alone leaves a majority; which nodes the two have met is known only now.
+            // Two faults that each leave a majority may not leave one together. Their nodes are known only now.
             is_outage |= !self.cluster.has_unaffected_majority();
             thread::sleep(nemesis.duration());
             let healed = nemesis.heal(&mut self.cluster, &mut self.random);
@@ -235,7 +246,7 @@ impl ScenarioRun<'_> {
         nemesis: &mut dyn Nemesis,
         paired_with: Option<NemesisKind>,
     ) -> Result<usize, StepError> {
-        // Stamped before: nothing of it may look like calm.
+        // Take the start time before injecting, so that the recorded fault covers all of its effects.
         let from = self.now();
         let injected = nemesis
             .inject(&mut self.cluster, &mut self.random)
@@ -259,7 +270,8 @@ impl ScenarioRun<'_> {
     }
 
     fn record_fault(&self, fault: &FaultRecord, time: Nanos, stage: FaultStage) {
-        // Beside what breaks nothing the checker is as strict as ever.
+        // A harmless nemesis is left out of the history, because the checker relaxes some checks during recorded
+        // faults.
         let harmless = NemesisKind::named(&fault.kind).is_some_and(|kind| kind.harmless);
         if let Some(workload) = self.cluster.workload().filter(|_| !harmless) {
             let nodes: Vec<_> = fault.nodes.iter().map(String::as_str).collect();
@@ -275,7 +287,8 @@ impl ScenarioRun<'_> {
         self.cluster.workload().map_or(0, Recording::reply_count)
     }
 
-    /// The load stops, everything drains, all nodes hold the same.
+    /// Stops the workload and completes the history. If nothing has failed so far, it also drains the cluster and
+    /// compares the nodes.
     fn finish(&mut self, failures: &mut Failures) {
         let has_no_failures = failures.violations.is_empty() && failures.inconclusive.is_empty();
         if let Some(workload) = self.cluster.workload_mut() {
@@ -291,13 +304,13 @@ impl ScenarioRun<'_> {
         }
     }
 
-    /// Everything drains, and all nodes hold the same.
+    /// Drains the remaining jobs, waits until the members' digests are equal, and records their final states.
     fn drain_and_compare(&mut self) -> Result<()> {
         self.cluster.wait_until_ready(READY_TIMEOUT)?;
         let workload = self.cluster.workload().context("no load")?;
         let drained = workload.drain(DRAIN_TIMEOUT);
         (self.log)(&format!("  drained: {drained}"));
-        // One with a damaged folder may find that only now.
+        // A node with a damaged data directory may have detected the damage only while draining.
         self.cluster.wait_until_ready(READY_TIMEOUT)?;
         let digest = self
             .cluster
@@ -318,7 +331,7 @@ impl ScenarioRun<'_> {
     }
 }
 
-/// Starts the recorded clients.
+/// Distributes the tubes over the groups, and starts the clients that record the history.
 fn start_workload(
     cluster: &Cluster,
     scenario: &Scenario,
@@ -356,7 +369,7 @@ fn start_workload(
     )?)
 }
 
-/// The last word, from everything that was seen.
+/// Sets the result's verdict and reasons from the checker's verdict, the runner's own failures and the rate.
 fn set_verdict(result: &mut RunResult, verdict: &Verdict, failures: Failures, rate_min: f64) {
     let findings = verdict.findings.iter().map(|finding| {
         let slice = finding.slice.join("\n    ");
@@ -364,7 +377,8 @@ fn set_verdict(result: &mut RunResult, verdict: &Verdict, failures: Failures, ra
     });
     let violations: Vec<_> = findings.chain(failures.violations).collect();
     let mut inconclusive = failures.inconclusive;
-    // What ended early lacks what comes last; that is said already.
+    // A run that a nemesis ended early also misses the checker's requirements. Report those only if there is no earlier
+    // reason.
     if inconclusive.is_empty() {
         inconclusive.extend(verdict.rejected.iter().cloned());
         let actual_rate = result.rate();

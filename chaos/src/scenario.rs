@@ -1,3 +1,5 @@
+//! Scenarios, which list the faults of a run: the predefined ones, those parsed from `--story`, and random ones.
+
 use std::fmt;
 
 use anyhow::{Result, bail};
@@ -8,17 +10,17 @@ use crate::{
     nemesis::{NEMESIS_KINDS, NemesisKind},
 };
 
-/// One or two nemeses at a time.
+/// One step of a scenario: a single fault, or a second fault nested within the first.
 #[derive(Clone, Copy)]
 pub struct Step {
-    /// What is broken first and mended last.
+    /// The fault that is injected first and healed last.
     pub outer: NemesisKind,
-    /// What is broken and mended meanwhile.
+    /// A fault that is injected and healed while the outer one is active.
     pub inner: Option<NemesisKind>,
 }
 
 impl Step {
-    /// Whether nobody can be served during it, or only slowly.
+    /// Returns whether either fault is meant to stop or slow the service, so that no minimum rate applies.
     pub fn is_outage(&self) -> bool {
         let disrupts = |kind: NemesisKind| kind.outage || kind.slow;
         disrupts(self.outer) || self.inner.is_some_and(disrupts)
@@ -39,23 +41,22 @@ impl From<NemesisKind> for Step {
     }
 }
 
-/// What is broken in one cluster, one act after the other, with calm between them.
+/// A sequence of steps that run on one cluster, with a fault-free pause after each.
 #[derive(Clone)]
 pub struct Scenario {
-    /// Its name; `--story` takes it.
+    /// The name that `--story` accepts.
     pub name: String,
-    /// What happens.
     pub steps: Vec<Step>,
-    /// Whether clients also come through HAProxy.
+    /// Whether some clients connect through HAProxy.
     pub load_balanced: bool,
-    /// Whether it is told of two groups that share their tubes, whatever is broken.
+    /// Whether to use two groups even if no nemesis requires them.
     pub sharded: bool,
 }
 
-/// What the name of such a story begins with.
+/// The prefix of a scenario name that selects two groups.
 const GROUPS_PREFIX: &str = "groups:";
 
-/// Stories in which every nemesis has its turn. A name ending in `*` goes through HAProxy as well.
+/// The names and steps of the scenarios that together use every nemesis. A trailing `*` in a name adds HAProxy.
 const FIXED_SCENARIOS: &[(&str, &str)] = &[
     (
         "kills",
@@ -92,7 +93,7 @@ const FIXED_SCENARIOS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The lean ones: minutes are too long for every commit.
+/// Scenarios with one step, for the integration tests. The fixed scenarios take too long for those.
 const SHORT_SCENARIOS: &[(&str, &str)] = &[
     ("short-kill", "kill-leader+bridge"),
     ("short-freeze", "freeze-leader+kill-follower"),
@@ -101,7 +102,7 @@ const SHORT_SCENARIOS: &[(&str, &str)] = &[
 ];
 
 impl Scenario {
-    /// All stories that together hold every nemesis.
+    /// Returns the predefined scenarios that together use every nemesis.
     pub fn fixed() -> Vec<Self> {
         FIXED_SCENARIOS
             .iter()
@@ -109,7 +110,7 @@ impl Scenario {
             .collect()
     }
 
-    /// Those that tell enough for a commit.
+    /// Returns the one-step scenarios of the integration tests.
     pub fn short() -> Vec<Self> {
         SHORT_SCENARIOS
             .iter()
@@ -117,13 +118,16 @@ impl Scenario {
             .collect()
     }
 
-    /// The story of that name; otherwise acts joined by `,`, each of them a nemesis or two of them joined
-    /// by `+`, and `*` at the end for clients behind a balancer: as
-    /// [`Self::drawn`] names its stories. With `groups:` before any of these it is told of two groups.
+    /// Returns the predefined scenario called `name`, or else parses `name` as a list of steps.
+    ///
+    /// Steps are separated by commas, and each is a nemesis or two joined by `+`. A `*` after the list adds HAProxy.
+    /// The prefix `groups:` selects two groups, and also works for predefined scenarios. [`Self::random`] names its
+    /// scenarios in this format.
     ///
     /// # Errors
     ///
-    /// There is none; the message names those there are.
+    /// Fails if the name is unknown, with a message that lists the valid names, or if the steps need both small volumes
+    /// and faulty disks.
     pub fn named(name: &str) -> Result<Self> {
         let predefined = Self::fixed().into_iter().chain(Self::short());
         if let Some(scenario) = predefined
@@ -165,7 +169,7 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// What [`Self::named`] makes the same acts of, also if its own name says nothing of them.
+    /// Returns the steps and options in the format that [`Self::named`] parses.
     fn to_spec(&self) -> String {
         let steps: Vec<_> = self.steps.iter().map(Step::to_string).collect();
         let prefix = if self.sharded { GROUPS_PREFIX } else { "" };
@@ -173,8 +177,8 @@ impl Scenario {
         format!("{prefix}{}{suffix}", steps.join(","))
     }
 
-    /// Two at a time, drawn by chance: `acts` pairs. Its name is what it spells, so that it can be told
-    /// again.
+    /// Generates a scenario of `step_count` random pairs of faults. Its name lists the steps, so that it can be
+    /// repeated by name.
     pub fn random(step_count: usize, random: &mut StdRng) -> Self {
         let nestable: Vec<NemesisKind> = NEMESIS_KINDS
             .iter()
@@ -190,14 +194,14 @@ impl Scenario {
         while scenario.steps.len() < step_count {
             let outer = NEMESIS_KINDS[random.random_range(0..NEMESIS_KINDS.len())];
             let inner = nestable[random.random_range(0..nestable.len())];
-            // What ends by itself is over before anything else could begin.
+            // The outer fault must last, or it would be over before the inner one begins.
             let has_duration = !(outer.create)().duration().is_zero();
-            // A disk is a small one or a treacherous one.
+            // A data directory cannot be on both a small volume and a faulty disk.
             let setup = scenario.setup().union(outer.setup);
             let storage_is_compatible = !(setup.small_volumes && setup.faulty_disks);
             let kill_is_allowed = !(outer.unkillable && inner.kills);
-            // When all have died, time is set from wall clocks (design 4); what comes of it while
-            // those are wrong is no promise.
+            // After all nodes were down, cluster time is set from the wall clocks (design 4). Nothing is guaranteed if
+            // those are wrong, so clock faults are not paired with kills.
             let clocks_are_safe = !(outer.setup.fake_clocks && inner.kills);
             if has_duration
                 && storage_is_compatible
@@ -216,7 +220,7 @@ impl Scenario {
         scenario
     }
 
-    /// What it needs.
+    /// Returns the environment that the scenario and its nemeses need.
     pub fn setup(&self) -> Setup {
         let kinds = self
             .steps

@@ -1,12 +1,11 @@
-//! Short stories for every commit: real processes in networks of their own, so this needs
-//! root. `make chaos` tells the long ones.
+//! Short chaos scenarios. They need root, because the nodes run in network namespaces. `make chaos` runs the long ones.
 
 use std::env;
 
 use trellis_chaos::{Scenario, Settings, result::RunVerdict, run_scenario};
 use trellis_testkit::process::trellis_binary;
 
-/// What a checked build on a busy machine acknowledges in a second, at least.
+/// The minimum number of acknowledged operations per second. It is low enough for a test build on a busy machine.
 const RATE_MIN: f64 = 50.0;
 
 fn assert_passes(name: &str) {

@@ -1,4 +1,4 @@
-//! A client of Adf.QueueServer, written from the protocol's specification alone, with real nodes.
+//! Tests the Adf frontend of real nodes, with a client that was written only from the Adf.QueueServer specification.
 
 #[path = "../../crates/wire/tests/property/adf.rs"]
 mod client;
@@ -19,7 +19,7 @@ use tungstenite::{
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Nodes with a port for such clients.
+/// Starts a cluster whose nodes have an Adf port.
 fn start_nodes(count: u16) -> Nodes {
     let mut nodes = Nodes::prepare(count, &trellis_binary().expect("the binary was built"));
     for node in 0..count.into() {
@@ -28,7 +28,7 @@ fn start_nodes(count: u16) -> Nodes {
             ("TRELLIS_ADF_LISTEN", adf_address(&nodes, node).to_string()),
             ("TRELLIS_ADF_WAIT_S", "1".to_owned()),
             ("TRELLIS_ADF_TIMEOUT_S", "3".to_owned()),
-            // A dead node's clients are given up soon.
+            // A short node lease, so that the messages of a dead node's clients return quickly.
             ("TRELLIS_NODE_LEASE_MS", "3000".to_owned()),
         ];
         let settings = settings.map(|(name, value)| (name.to_owned(), value));
@@ -43,7 +43,7 @@ fn adf_address(nodes: &Nodes, node: usize) -> SocketAddr {
     (clients.ip(), clients.port() + 4).into()
 }
 
-/// A connection.
+/// An Adf connection over WebSocket.
 struct Socket {
     socket: WebSocket<TcpStream>,
     form: Form,
@@ -77,7 +77,7 @@ impl Socket {
         self.socket.send(message).expect("the socket is open");
     }
 
-    /// The next reply, or how the connection was closed.
+    /// Returns the next reply, or the close code if the server closes the connection.
     fn receive(&mut self) -> Result<Reply, Option<CloseCode>> {
         loop {
             match self.socket.read().expect("a frame in time") {
@@ -98,7 +98,7 @@ impl Socket {
         reply
     }
 
-    /// Pulls, and says which message came.
+    /// Pulls a message, and returns its body and its `duplications` count.
     fn pull(&mut self, id: &str, queue: &str) -> (String, u64) {
         body_and_duplications(self.request("pull", id, queue, ""))
     }
@@ -110,7 +110,7 @@ fn body_and_duplications(reply: Reply) -> (String, u64) {
     (body, reply.duplications.expect("a number"))
 }
 
-/// One request over HTTP: status and body.
+/// Sends one HTTP request on a new connection, and returns the status and the body.
 fn http(
     address: SocketAddr,
     method: &str,
@@ -138,7 +138,7 @@ fn http(
     (status.expect("a status"), body)
 }
 
-/// Somebody who asks: over one connection, or over HTTP each time at another node.
+/// An Adf client. It uses either one WebSocket, or HTTP with each request going to the next node.
 enum Client<'a> {
     Socket(Box<Socket>),
     Http(&'a Nodes, Form, usize),
@@ -215,7 +215,7 @@ fn each_action_works_in_both_encodings_and_over_both_transports() {
         adf.expect_error("delete", "q", queue);
         adf.expect_ok("rcancel", "p", queue, "");
         adf.expect_error("rcancel", "p", queue);
-        // The same name again, for another message.
+        // A request ID can be reused once its message has been returned.
         assert_eq!(
             body_and_duplications(adf.expect_ok("pull", "p", queue, "")),
             ("b".to_owned(), 0)
@@ -239,7 +239,7 @@ fn each_action_works_in_both_encodings_and_over_both_transports() {
     }
 }
 
-/// With a leader that dies at the same time.
+/// The leader is killed at the same time as the connection is lost.
 #[test]
 fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     let mut nodes = start_nodes(3);
@@ -247,7 +247,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     let [one, other] = [1, 2].map(|next| (leader + next) % 3);
     let queue = "/order/new";
     let mut sender = Socket::open(adf_address(&nodes, one), Form::Json);
-    // Without waiting for a reply: they come in order, too.
+    // Pipeline the requests. The replies must arrive in the same order.
     let numbers: Vec<String> = (0..300).map(|number| number.to_string()).collect();
     for number in &numbers {
         sender.send_request("rpush", number, queue, number);
@@ -270,7 +270,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     }
     sender.request("lpush", "l", queue, "late");
     nodes.kill(leader);
-    // No goodbye: its process has died.
+    // Drop the socket without a close frame, as a crashed process would.
     drop(lost_worker);
     let mut worker = Socket::open(adf_address(&nodes, other), Form::Json);
     wait_for("return of all that it had", || {
@@ -285,7 +285,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
         assert_eq!(worker.request("delete", "p", queue, "").result, "ok");
     }
 
-    // Now others wait already: each gets its message in turn.
+    // This time two pulls are already waiting. They must receive the returned messages in order.
     for number in &numbers[..3] {
         sender.request("rpush", "r", queue, number);
     }
@@ -295,7 +295,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     }
     worker.send_request("pull", "first", queue, "");
     worker.send_request("pull", "second", queue, "");
-    // Its answer comes when both are in line.
+    // The reply to `count` shows that both pulls are queued.
     worker.send_request("count", "c", queue, "");
     assert_eq!(worker.receive().expect("a reply").count, Some(0));
     drop(lost_worker);
@@ -308,7 +308,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     }
     assert_eq!(worker.pull("third", queue), ("2".to_owned(), 1));
 
-    // A node that dies has no time to return anything: the others do when they give it up.
+    // A killed node cannot return its clients' messages. The cluster does so when the node lease expires.
     nodes.start_node(leader);
     nodes.wait_until_ready();
     nodes.kill(other);
@@ -362,7 +362,7 @@ fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
     );
     let empty = pull(Form::Binary, "c");
     assert_eq!(empty.result, "the queue q is empty");
-    // It has three seconds.
+    // The earlier pull times out after three seconds (`adf_timeout_s`).
     let redelivered = wait_for("the message once more", || {
         let reply = pull(Form::Binary, "c");
         match reply.result.as_str() {

@@ -1,4 +1,4 @@
-//! `trellis apply`: a project's queues as a file.
+//! `trellis apply`, which creates and updates queues, webhooks and schedules from a project file.
 
 use std::{fs, process::Command, time::Duration};
 
@@ -9,7 +9,7 @@ use trellis_testkit::{
 };
 use trellis_tests::user::user;
 
-/// As an editor on Windows saves it.
+/// A project file with a byte order mark and CRLF line endings, as a Windows editor saves it.
 const PROJECT: &str = "\u{feff}[[queues.producers]]\r\nbinding = \"MAIL\"\r\nqueue = \"mail\"\r\n\r\n\
     [[queues.consumers]]\r\nqueue = \"mail\"\r\nmax_retries = 7\r\ndead_letter_queue = \"failed\"\r\n\r\n\
     [[queue]]\r\nname = \"orders\"\r\n";
@@ -84,7 +84,7 @@ fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
     assert!(printed.contains("project.toml: line "), "{printed}");
 }
 
-/// A queue that is there has all that the file says of it, whatever was refused before or after it.
+/// Whichever entry is refused, each queue is either absent or has the settings that the file declares.
 #[test]
 fn a_partly_refused_file_leaves_no_queue_with_the_wrong_settings() {
     let binary = trellis_binary().expect("the binary was built");
@@ -116,7 +116,7 @@ fn a_partly_refused_file_leaves_no_queue_with_the_wrong_settings() {
             }
         }
     };
-    // Each needs the one behind it.
+    // Each queue uses the next one as its dead-letter queue.
     let names = ["a", "b", "c", "d"];
     let queue = |name: &str, retries: u32, dead_letters: &str| {
         format!(
@@ -128,7 +128,7 @@ fn a_partly_refused_file_leaves_no_queue_with_the_wrong_settings() {
         let next = names.iter().skip(1).chain(["failed"].iter());
         let sections = names.iter().zip(next).enumerate();
         let sections = sections.map(|(index, (name, next))| {
-            // More than a queue may forgive.
+            // 1,001 exceeds the limit for `max_retries`.
             let retries = if refused == Some(index) { 1_001 } else { 7 };
             queue(name, retries, next)
         });
@@ -191,7 +191,7 @@ queue = "reports"
 #[test]
 fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
     let binary = trellis_binary().expect("the binary was built");
-    // Nothing is sent there, for there is no message.
+    // The webhook URL must be allowed, although its queue stays empty and nothing is sent to it.
     let settings = [("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
     let cluster = Cluster::start_with_env(&binary, 1, &settings).expect("a cluster");
     let dir = temporary_dir().expect("a directory");
@@ -231,7 +231,7 @@ fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
     let expected = "schedule report: changed: cron 0 9 * * * -> 0 10 * * *\n";
     assert!(later.contains(expected), "{later}");
 
-    // What somebody has set by hand, and the file does not name, stays though the rest changes.
+    // Fields that were set through the API and that the file omits keep their values when other fields change.
     let manual_schedule = r#"{"cron": "0 9 * * *", "zone": "Asia/Tokyo", "queue": "reports",
         "body": {"n": 12345678901234567890123}, "priority": 7, "missed": "skip", "paused": true}"#;
     let client = user(&cluster, 0);
@@ -253,7 +253,7 @@ fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
     ] {
         assert!(shown.contains(kept), "{kept} is not in {shown}");
     }
-    // What it does name counts.
+    // A field that the file does set overrides the value from the API.
     let printed = apply(&format!("{minimal_file}paused = false\n"), &[]);
     assert!(printed.contains("paused true -> false"), "{printed}");
 }

@@ -1,4 +1,4 @@
-//! The dashboard in a browser, against three real nodes: `dashboard/stories.js` tells what people do there.
+//! Runs the dashboard's browser tests, `dashboard/stories.js`, against three real nodes.
 
 use std::process::{Command, Stdio};
 
@@ -6,7 +6,7 @@ use trellis_testkit::process::{Cluster, trellis_binary};
 
 #[test]
 fn the_browser_suite_passes() {
-    // A receiver of webhooks is on this machine.
+    // Allow webhook URLs on loopback.
     let settings = [("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start_with_env(&binary, 3, &settings);

@@ -1,4 +1,4 @@
-//! The manual's nginx configuration, in front of a node.
+//! Runs the nginx configuration from `docs/dashboard.md` in front of a node.
 
 use std::{
     fs,

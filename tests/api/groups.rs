@@ -1,4 +1,6 @@
-//! The HTTP API of several groups, as their users see it: one set of queues at any node.
+//! The HTTP API of a sharded cluster, in which any node serves the queues of all groups.
+//!
+//! A single test runs all checks in order on one cluster, and later checks rely on what earlier ones have created.
 
 use std::{fs, io::Write, net::TcpStream, process::Command, thread, time::Instant};
 
@@ -13,7 +15,7 @@ use trellis_tests::{
 };
 use tungstenite::Message;
 
-/// Nodes 0 to 2 are group 0, nodes 3 to 5 group 1, which owns what begins with `b.`.
+/// Nodes 0 to 2 form group 0. Nodes 3 to 5 form group 1, which owns the queues whose names start with `b.`.
 fn start_cluster() -> Cluster {
     let binary = trellis_binary().expect("the binary was built");
     let settings = [("TRELLIS_API_AUTH", "remote")];
@@ -32,7 +34,7 @@ fn start_cluster() -> Cluster {
     cluster
 }
 
-/// Group 1 gives ids from here on.
+/// The message IDs of group 1 are above this value (design 17.1).
 const GROUP_1_BASE_ID: u64 = 1 << 44;
 
 fn id_number(id: &Value) -> u64 {
@@ -40,7 +42,7 @@ fn id_number(id: &Value) -> u64 {
     number.expect("an id").expect("a number")
 }
 
-/// What is told of one cluster.
+/// One step of the test, which runs on the shared cluster.
 type Check = fn(&Cluster);
 
 #[test]
@@ -48,7 +50,7 @@ fn any_node_serves_the_queues_of_all_groups() {
     let cluster = start_cluster();
     let client_at = |node| user(&cluster, node);
 
-    // A queue is made where its name belongs.
+    // A queue is created in the group that owns its name, whichever node receives the request.
     for (first_node, queue) in [(0, "b.mail"), (1, "b.dead"), (3, "mail"), (4, "dead")] {
         let path = format!("/queues/{queue}");
         client_at(first_node).expect_ok("PUT", &path, json!({"retry_delay_s": 0}));
@@ -165,7 +167,7 @@ fn check_long_polls(cluster: &Cluster) {
     );
 }
 
-/// More than gRPC takes in one message unless it is told otherwise.
+/// The forwarded response exceeds gRPC's default message limit of 4 MiB.
 fn check_large_responses(cluster: &Cluster) {
     let client = user(cluster, 2);
     client.expect_ok("PUT", "/queues/b.long", json!({}));
@@ -220,7 +222,7 @@ fn check_errors(cluster: &Cluster) {
             assert_eq!((status, &*code), expected, "{method} {path} at {node}");
         }
     }
-    // Messages don't go from one group to another.
+    // Messages cannot move between groups, whether as dead letters or by a `move` action.
     let move_action = json!({"action": "move", "to": "mail", "all": true});
     for (method, path, body, field) in [
         (
@@ -255,7 +257,7 @@ fn check_errors(cluster: &Cluster) {
     user(cluster, 0).expect_ok("PATCH", "/queues/b.mail", settings);
 }
 
-/// Its id, and the header that brings it.
+/// Returns the ID and the `Authorization` header value of a new token.
 fn create_token(client: User<'_>, rights: &[&str]) -> (String, String) {
     let created = client.expect_ok("POST", "/tokens", json!({"name": "bob", "rights": rights}));
     (
@@ -264,12 +266,12 @@ fn create_token(client: User<'_>, rights: &[&str]) -> (String, String) {
     )
 }
 
-/// Whoever comes through a proxy is asked for a token.
+/// Headers that make a request appear to come through a proxy, so that it requires a token.
 fn proxied_headers(bearer: &str) -> [(&str, &str); 2] {
     [("X-Forwarded-For", "10.0.0.7"), ("Authorization", bearer)]
 }
 
-/// The asked node knows who it is; what he may do counts at the other one, too.
+/// The receiving node authenticates the token, and its permissions also apply in the group that executes the request.
 fn check_permissions(cluster: &Cluster) {
     let client = user(cluster, 0);
     let (_, bearer) = create_token(client, &["produce:b.mail", "admin:b.own"]);
@@ -335,7 +337,7 @@ fn check_merged_lists(cluster: &Cluster) {
         totals.push(list["totals"].clone());
     }
     assert_eq!(totals[0], totals[1]);
-    // Time passes, though nothing happens.
+    // Message ages must grow in both groups, although the cluster is idle.
     wait_for("what waits to grow older", || {
         let list = user(cluster, 1).expect_ok("GET", "/queues?sort=oldest&limit=2", Value::Null);
         let age = |index: usize| list["queues"][index]["oldest_age_s"].as_u64();
@@ -421,7 +423,7 @@ fn check_websocket_worker(cluster: &Cluster) {
             (&json!(queue), &json!(queue))
         );
     }
-    // One is done, and whoever goes without a word has failed at the other.
+    // Acknowledge one batch, then disconnect without a close frame, which fails the other batch.
     let done = json!({"batch": batches[1]["batch"]}).to_string();
     worker
         .send(Message::text(done))
@@ -591,7 +593,7 @@ fn check_loss_of_a_group(cluster: &Cluster) {
         let path = format!("/queues/{queue}/messages");
         client.request("POST", &path, &json!({"body": 1}))
     };
-    // One node of three is not missed, whichever was asked until then.
+    // Group 1 tolerates the loss of one node, even if requests were being forwarded to that node.
     cluster.kill(3).expect("killed");
     wait_for("a leader without it", || match send("b.mail") {
         (200, _) => Ok(()),
@@ -616,7 +618,8 @@ fn check_loss_of_a_group(cluster: &Cluster) {
         }
     });
     assert_eq!(send("mail").0, 200);
-    // It has that schedule: a second one would send everything twice.
+    // The unreachable group already has a schedule with this name. Creating it in group 0 must be refused, or both
+    // would run.
     let schedule = json!({"cron": "@yearly", "queue": "mail"});
     for headers in [&[][..], &[("If-None-Match", "*")]] {
         let (status, response) =
@@ -628,7 +631,7 @@ fn check_loss_of_a_group(cluster: &Cluster) {
         );
     }
     client.expect_ok("PUT", "/schedules/yearly?dry_run=true", schedule);
-    // What it has is missing in lists, which say so in time.
+    // Lists respond promptly without the unreachable group's queues, and name that group in `silent_groups`.
     let started_at = Instant::now();
     let list = client.expect_ok("GET", "/queues?prefix=b.", Value::Null);
     assert_eq!(

@@ -1,5 +1,8 @@
-//! Messages over HTTP while nodes die: clients repeat each request that broke, and every message is done once.
-//! `TRELLIS_MESSAGES` says how many (`make soak`: 100,000), `TRELLIS_SEED` replays what the workers did.
+//! Sends and processes messages over HTTP while nodes are killed. Clients retry each failed request, and every message
+//! must be acknowledged exactly once.
+//!
+//! `TRELLIS_MESSAGES` sets the number of messages (100,000 in `make soak`). `TRELLIS_SEED` seeds the workers' choices
+//! and the order of the kills.
 
 use std::{
     collections::HashMap,
@@ -20,9 +23,9 @@ use trellis_testkit::{
 };
 use trellis_tests::{get, wait_for};
 
-/// How long a client goes on repeating one request.
+/// How long a client keeps retrying one request.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than any pause of the cluster, so that most leases are settled in time.
+/// Longer than a failover normally takes, so that most leases are settled in time.
 const LEASE_SECONDS: u64 = 8;
 const WORKERS: usize = 6;
 
@@ -31,14 +34,15 @@ fn env_or(name: &str, default: usize) -> usize {
     value.unwrap_or(default)
 }
 
-/// A client that goes to the next node whenever a request breaks.
+/// A client that moves to the next node whenever a request fails.
 struct Client<'a> {
     cluster: &'a Cluster,
     node: u16,
 }
 
 impl Client<'_> {
-    /// The answer, and whether an earlier try may have been carried out, too.
+    /// Retries until the request succeeds. Returns the response, and whether an earlier attempt may also have taken
+    /// effect.
     fn post_with_retries(&mut self, path: &str, key: Option<&str>, body: &Value) -> (Value, bool) {
         let (body, started_at) = (body.to_string(), Instant::now());
         let mut maybe_applied = false;
@@ -84,19 +88,21 @@ impl Client<'_> {
     }
 }
 
-/// What clients know of one message.
+/// What the workers have observed about one message.
 #[derive(Clone, Copy, Default)]
 struct MessageState {
-    /// The newest delivery that somebody was told of.
+    /// The highest attempt number that was delivered to a worker.
     attempt: u64,
-    /// Settlements that were told to have taken effect.
+    /// The number of acknowledgements that the cluster confirmed.
     acks: u32,
-    /// Perhaps one more: the answer was lost, and the repeated request found nothing.
+    /// An acknowledgement may have taken effect unconfirmed: its response was lost, and the retry no longer found the
+    /// message.
     maybe_done: bool,
 }
 
 struct Ledger {
     messages: Vec<Mutex<MessageState>>,
+    /// The number of messages that are done, or may be.
     done: AtomicUsize,
 }
 
@@ -114,7 +120,7 @@ impl Ledger {
             }
             let key = format!("{worker}-{pull}");
             let max = random.random_range(1..=100);
-            // A short lease now and then ends before its work is settled.
+            // Occasionally take a short lease, which expires before the worker settles it.
             let timeout = if random.random_bool(0.05) {
                 1
             } else {
@@ -135,9 +141,10 @@ impl Ledger {
                 to_ack.push((number, lease, attempt));
             }
             if timeout == 1 && !to_ack.is_empty() {
-                // Somebody else gets them meanwhile, perhaps.
+                // Let the lease expire. Another worker may receive the messages meanwhile.
                 thread::sleep(Duration::from_millis(1_200));
             }
+            // Release about 2% of the messages, and defer another 2% to the next iteration.
             let to_release = to_ack
                 .extract_if(.., |_| random.random_bool(0.02))
                 .collect::<Vec<_>>();
@@ -202,7 +209,8 @@ impl Ledger {
     }
 }
 
-/// Kills one node after the other, each when all are ready.
+/// Kills one random node at a time until `should_stop` is set, and waits for all nodes to be ready after each kill.
+/// Returns the number of kills.
 fn kill_nodes_until(cluster: &Cluster, should_stop: &AtomicBool, seed: u64) -> usize {
     let mut random = StdRng::seed_from_u64(seed);
     let mut killed = 0;

@@ -97,7 +97,7 @@ fn producers_and_stalled_workers_neither_exhaust_memory_nor_block_another_queue(
 
 #[test]
 fn long_polls_beyond_the_connection_limit_are_refused_and_a_send_still_works() {
-    // One connection for each 512 KiB.
+    // The node allows one connection per 512 KiB of memory.
     let (cluster, connections) = (small_node(MEMORY_MIB), 512);
     let poll = || post(&cluster, "/queues/busy/pull", r#"{"wait_s": 60}"#);
     let _waiting: Vec<_> = (0..connections + 8).map(|_| poll()).collect();

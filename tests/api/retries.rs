@@ -1,5 +1,5 @@
-//! Unchanged beanstalkd workers of three languages (`clients/README.md`), each with a job that always fails in its own way,
-//! on queues: the cluster counts, and not the worker.
+//! Runs unmodified beanstalkd workers in three languages (`clients/README.md`) on managed queues. Each worker always
+//! fails its job in a different way. The cluster, not the worker, must count the failures and dead-letter the job.
 
 use std::{
     fs::{self, File},
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use trellis_testkit::process::{Cluster, temporary_dir, trellis_binary};
 use trellis_tests::{Roles, wait_for};
 
-/// How a worker fails: it says so, it crashes, it lets the time run out.
+/// The client programs. They fail by releasing the job, by crashing, and by letting its TTR expire, respectively.
 const WORKERS: [&str; 3] = [
     "failing-laravel",
     "crashing-greenstalk",
@@ -48,7 +48,7 @@ fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redr
     cluster.kill(roles.leader).expect("the node was running");
     for worker in &workers {
         let dead = wait_for("dead letter", || {
-            // While there is no leader nobody answers.
+            // The command may fail while there is no leader.
             let dead =
                 try_trellis(&format!("dead-letters {} --json", worker.name)).unwrap_or_default();
             match dead["messages"].as_array().map(Vec::as_slice) {
@@ -64,8 +64,9 @@ fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redr
             .map(|pair| pair[1] - pair[0])
             .collect();
         println!("{}: pauses of {pauses:.2?} s", worker.name);
-        // 1 s and 2 s, less 20 %; whoever has to wait for a processor waits longer.
-        // The election, the suspension and the expiry of the dead node can each excuse a try.
+        // The backoffs are 1 s and 2 s, minus up to 20% jitter, and a busy machine can lengthen them. There may be
+        // extra attempts, because the election, the suspension and the expiry of the dead node can each excuse a
+        // failure.
         let mut backoffs = pauses.iter();
         assert!(
             backoffs.any(|first| *first > 0.79)
@@ -88,7 +89,7 @@ fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redr
     }
 }
 
-/// `trellis queues …`: what it prints as JSON, or why it did nothing.
+/// Runs `trellis queues` with these arguments. Returns its JSON output, or its standard error if it fails.
 fn trellis(binary: &Path, api: SocketAddr, line: &str) -> Result<Value, String> {
     let output = Command::new(binary)
         .arg("queues")
@@ -103,7 +104,7 @@ fn trellis(binary: &Path, api: SocketAddr, line: &str) -> Result<Value, String> 
     }
 }
 
-/// A program that puts a job into the tube that is called like it, and fails at it for ever.
+/// A client program that puts a job into the tube with its own name, and fails that job on every attempt.
 struct Worker {
     name: &'static str,
     child: Child,
@@ -123,7 +124,7 @@ impl Worker {
             .stdin(Stdio::null())
             .stdout(out)
             .stderr(err)
-            // It has children.
+            // The program has child processes, which `drop` kills through the process group.
             .process_group(0)
             .spawn()
             .expect("sh runs");
@@ -135,7 +136,7 @@ impl Worker {
         fs::read_to_string(path).unwrap_or_default()
     }
 
-    /// When it got its job, in seconds.
+    /// Returns the time of each attempt, in seconds, as printed by the program.
     fn attempt_times(&self) -> Vec<f64> {
         let output = self.output();
         let times = output.lines().filter_map(|line| line.strip_prefix("try "));

@@ -1,4 +1,5 @@
-//! Managed queues over HTTP, as their users see them.
+//! The HTTP API for managed queues on a single group: sending, pulling, settling, listing, deleting, tokens and error
+//! codes.
 
 use std::{
     io::Write,
@@ -35,7 +36,7 @@ fn a_message_is_sent_to_one_node_pulled_from_another_and_settled_at_the_third() 
         (&json!(true), &json!(1))
     );
 
-    // Somebody waits before there is anything.
+    // Start a long poll while the queue is still empty.
     let first_pull = thread::scope(|scope| {
         let pulled =
             scope.spawn(|| worker.expect_ok("POST", "/queues/emails/pull", json!({"wait_s": 60})));
@@ -43,7 +44,7 @@ fn a_message_is_sent_to_one_node_pulled_from_another_and_settled_at_the_third() 
             let queue = producer.expect_ok("GET", "/queues/emails", Value::Null);
             (queue["waiting"] == 1).then_some(()).ok_or(queue)
         });
-        // As it was written: no other number, no other spaces.
+        // The body must be stored byte for byte, without rounding its numbers or changing its whitespace.
         let exact_body = r#"{"n": 123456789012345678901234567890, "a":  [1.10]}"#;
         let message =
             format!(r#"{{"body": {exact_body}, "key": "k", "labels": {{"kind": "welcome"}}}}"#);
@@ -74,7 +75,7 @@ fn a_message_is_sent_to_one_node_pulled_from_another_and_settled_at_the_third() 
     let failed = json!({"fail": [{"lease_id": lease, "error": "smtp"}]});
     let result = third_client.expect_ok("POST", "/queues/emails/settle", failed.clone());
     assert_eq!(result["results"][&lease]["status"], "done");
-    // Its answer was lost, perhaps.
+    // Repeat the settlement, as a client would if the response were lost.
     let result = third_client.expect_ok("POST", "/queues/emails/settle", failed);
     assert_eq!(result["results"][&lease]["status"], "stale");
 
@@ -118,7 +119,7 @@ fn a_message_is_sent_to_one_node_pulled_from_another_and_settled_at_the_third() 
     );
 }
 
-/// Who hears no answer repeats the request, on any node.
+/// A client that gets no response can repeat its request on any node, with the same idempotency key.
 #[test]
 fn a_retried_request_takes_effect_once_across_a_failover() {
     let cluster = start_cluster(3);
@@ -173,7 +174,7 @@ fn a_retried_request_takes_effect_once_across_a_failover() {
     }
 }
 
-/// The policy is the queue's, whoever works on it.
+/// A queue's policy applies to workers of every protocol.
 #[test]
 fn a_job_that_a_beanstalkd_worker_fails_is_dead_lettered_and_redriven_over_http() {
     let cluster = start_cluster(1);
@@ -220,7 +221,7 @@ fn a_job_that_a_beanstalkd_worker_fails_is_dead_lettered_and_redriven_over_http(
             (&json!("dead"), &json!("jobs"))
         );
     }
-    // Who deletes all that a queue has leaves its dead letters where they are.
+    // Selecting `all` excludes the queue's dead letters, unless the filter asks for them.
     for (filter, count) in [
         (json!({"all": true}), 0),
         (json!({"all": true, "state": "dead"}), 1),
@@ -244,7 +245,7 @@ fn a_job_that_a_beanstalkd_worker_fails_is_dead_lettered_and_redriven_over_http(
     ));
 }
 
-/// What comes after somebody has counted is never touched.
+/// A selection covers only the messages that existed when it was made.
 #[test]
 fn deleting_a_selection_spares_later_messages_even_in_a_plain_tube() {
     let cluster = start_cluster(1);
@@ -277,7 +278,7 @@ fn deleting_a_selection_spares_later_messages_even_in_a_plain_tube() {
         (&json!(1), &json!(0))
     );
 
-    // With settings it is deleted as a whole, though there are messages.
+    // Once the tube is a managed queue, it can be deleted together with its messages, but only with a selection.
     api.expect_ok("PUT", "/queues/plain", json!({}));
     assert_eq!(
         api.expect_error("DELETE", "/queues/plain", Value::Null),
@@ -344,13 +345,13 @@ fn paginated_lists_miss_no_message() {
     assert_eq!(usage["queues"], json!([{"name": "q", "operations": 300}]));
 }
 
-/// Programs rely on codes. Those of a cluster in trouble have stories of their own.
+/// Programs rely on these codes. The codes for an unavailable cluster are tested in the `cluster` test binary.
 #[test]
 fn each_client_error_has_its_code() {
     let cluster = start_cluster(1);
     let client = user(&cluster, 0);
     let no_body = Value::Null;
-    // Nothing of this makes a queue, so an older version can still come back.
+    // A pull does not create the queue.
     assert_eq!(
         client.expect_error("POST", "/queues/q/pull", json!({})),
         (404, "queue_not_found".into())
@@ -510,7 +511,7 @@ fn each_client_error_has_its_code() {
     );
 }
 
-/// A token opens what its rights say, on every node, until it is deleted.
+/// A token grants its permissions until it is deleted.
 #[test]
 fn a_token_grants_only_its_permissions() {
     let binary = trellis_binary().expect("the binary was built");
@@ -523,7 +524,7 @@ fn a_token_grants_only_its_permissions() {
     for queue in ["mail", "orders"] {
         admin.expect_ok("PUT", &format!("/queues/{queue}"), json!({}));
     }
-    // Whoever comes through a proxy is somebody else.
+    // A request that comes through a proxy counts as remote, so it requires a token.
     let with_token = |token: &str, method, path, body: Value| {
         let bearer = format!("Bearer {token}");
         let headers = [("X-Forwarded-For", "10.0.0.7"), ("Authorization", &bearer)];
@@ -555,7 +556,7 @@ fn a_token_grants_only_its_permissions() {
             "/tokens",
             json!({"name": "eve", "rights": ["admin"]}),
         ),
-        // What dies there would come to a queue that is not his.
+        // Dead letters would go to a queue to which this token may not send.
         (
             "PUT",
             "/queues/dead",
@@ -568,7 +569,7 @@ fn a_token_grants_only_its_permissions() {
             "{method} {path}"
         );
     }
-    // Of lists and totals he sees what he may read.
+    // Lists and totals include only the queues that the token may read.
     admin.expect_ok("POST", "/queues/orders/messages", send.clone());
     let bearer = format!("Bearer {token}");
     let headers = [("X-Forwarded-For", "10.0.0.7"), ("Authorization", &*bearer)];
@@ -636,7 +637,7 @@ fn a_token_grants_only_its_permissions() {
     );
 }
 
-/// A worker that has gone must not swallow what comes next.
+/// A disconnected worker must not be assigned the next message.
 #[test]
 fn a_long_poll_is_canceled_when_its_client_disconnects() {
     let cluster = start_cluster(1);
@@ -675,7 +676,7 @@ fn a_deletion_finishes_although_its_client_disconnects() {
     let cluster = start_cluster(1);
     let client = user(&cluster, 0);
     client.expect_ok("PUT", "/queues/q", json!({}));
-    // More than one entry deletes.
+    // Send more messages than one log entry can delete.
     let batch: Vec<_> = (0..100).map(|_| json!({"body": 1})).collect();
     for _ in 0..207 {
         client.expect_ok("POST", "/queues/q/messages", json!({ "messages": batch }));
@@ -704,7 +705,7 @@ fn a_deletion_finishes_although_its_client_disconnects() {
     });
 }
 
-/// "Certainly not done" and "perhaps done" are different things to a client that has no key.
+/// A client without an idempotency key must be able to distinguish "not applied" from "possibly applied".
 #[test]
 fn without_a_majority_a_request_says_whether_it_may_have_been_done() {
     let cluster = start_cluster(3);
@@ -718,7 +719,7 @@ fn without_a_majority_a_request_says_whether_it_may_have_been_done() {
         cluster.freeze(*follower).expect("it exists");
     }
     let started_at = Instant::now();
-    // The leader has it in its log already.
+    // The leader appends this request to its log before it notices that the majority is lost.
     let code = client.expect_error("POST", "/queues/q/messages", json!({"body": 2}));
     assert_eq!(code, (503, "outcome_unknown".into()));
     assert!(
@@ -729,7 +730,7 @@ fn without_a_majority_a_request_says_whether_it_may_have_been_done() {
     for follower in &roles.followers {
         cluster.thaw(*follower).expect("it exists");
     }
-    // The lease has survived, whatever became of the leader.
+    // The lease on the first message survives, whether or not the leader has changed.
     let settle = json!({ "ack": [lease] });
     wait_for("a majority", || {
         match client.request("POST", "/queues/q/settle", &settle) {

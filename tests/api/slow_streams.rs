@@ -1,4 +1,4 @@
-//! Clients that stop reading must not delay others on the link between groups.
+//! Clients that stop reading must not delay other requests on the link between groups.
 
 use std::{net::TcpStream, time::Duration};
 
@@ -26,7 +26,7 @@ fn workers_that_stop_reading_delay_no_request_to_their_group() {
     );
     assert_eq!(placed.expect("a response").status, 200);
     far.expect_ok("PUT", "/queues/far", json!({"processing_timeout_s": 600}));
-    // More than the sockets and the flow-control window of a Raft connection can hold.
+    // Send more data than the socket buffers and the flow-control window of a Raft connection can hold.
     let batch = json!({"messages": vec![json!({"body": "x".repeat(120_000)}); 2]});
     for _ in 0..300 {
         far.expect_ok("POST", "/queues/far/messages", batch.clone());
@@ -48,7 +48,8 @@ fn workers_that_stop_reading_delay_no_request_to_their_group() {
         Some(in_flight()).filter(|count| *count == 600).ok_or(())
     });
 
-    // A blocked link would stay so until the workers are disconnected, which returns their messages.
+    // If the link were blocked, a response could arrive only after the workers are disconnected, and their messages
+    // would no longer be in flight.
     for _ in 0..100 {
         assert_eq!(
             near.expect_ok("GET", "/queues/far", Value::Null)["in_flight"],

@@ -6,7 +6,7 @@ use trellis_testkit::process::trellis_binary;
 
 #[test]
 fn the_python_suite_passes() {
-    // Its output is not captured here, so that it is shown even if the test runner ends a hung suite.
+    // The suite's output is not captured here, so that it is shown even if the test runner kills a hung suite.
     let status = Command::new("sh")
         .arg("sqs/run.sh")
         .arg(trellis_binary().expect("the binary was built"))

@@ -1,5 +1,6 @@
-//! Messages that the cluster sends to addresses, over real connections. `TRELLIS_MESSAGES` says how many, `TRELLIS_SEED`
-//! replays what the receiver did.
+//! Webhook delivery to real HTTP receivers, and schedules.
+//!
+//! In the first test, `TRELLIS_MESSAGES` sets the number of messages, and `TRELLIS_SEED` seeds the receiver's failures.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +29,7 @@ use trellis_tests::{
     wait_for,
 };
 
-/// Receivers of these tests are on this machine, which no webhook reaches unless somebody opens it.
+/// The receivers listen on loopback, which webhooks may not reach by default.
 const ALLOW_LOOPBACK: &[(&str, &str)] = &[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
 
 fn env_or(name: &str, default: usize) -> usize {
@@ -49,7 +50,7 @@ fn request_at(address: SocketAddr, method: &str, path: &str, body: &Value) -> (u
     (response.status, result)
 }
 
-/// As `tell`, and it was done.
+/// Like [`request`], but asserts a 2xx status and returns only the body.
 fn expect_ok(cluster: &Cluster, node: u16, method: &str, path: &str, body: &Value) -> Value {
     let (status, result) = request(cluster, node, method, path, body);
     assert!((200..300).contains(&status), "{method} {path}: {result}");
@@ -76,7 +77,7 @@ fn totals(cluster: &Cluster, node: u16, queue: &str) -> Value {
         .take()
 }
 
-/// Checks what came as a receiver does that others wrote.
+/// Verifies the signature with the third-party `standardwebhooks` library, as a real receiver would.
 fn verify_signature(secret: &str, delivery: &Delivery) {
     let mut headers = HeaderMap::new();
     for (name, value) in &delivery.headers {
@@ -172,11 +173,11 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
             "{id}: each delivery is another attempt"
         );
     }
-    // Who dies with messages has failed at none of them.
+    // The receiver's errors cause some failures, but there must be fewer of them than messages.
     let failed = counts["failed"].as_u64().expect("a number") as usize;
     assert!(failed < messages, "{counts}");
 
-    // What the receiver never wants is dead, with his words; once he is gone nothing is sent.
+    // `queue-retry: no` dead-letters a message with the receiver's error text, and a 410 response stops the webhook.
     let rejecting = Receiver::start(|delivery| match &delivery.body[..] {
         b"0" => Reaction::Respond(422, "queue-retry: no\r\n"),
         _ => Reaction::Respond(410, ""),
@@ -218,7 +219,8 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
 
 #[test]
 fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
-    // As many deliveries as all queues share: only their own place is left to others.
+    // With 10 requests per queue, the default fills the delivery slots that all queues share (2,000 with 4 GiB of
+    // memory). Another queue then has only its one reserved slot.
     let hanging_queues = env_or("TRELLIS_HANGING", 200);
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start_with_env(&binary, 1, ALLOW_LOOPBACK).expect("a cluster");
@@ -255,7 +257,7 @@ fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
     let created = create_webhook("good", &healthy_receiver.url());
     let started_at = Instant::now();
     send(&cluster, 0, "good", 500);
-    // In steps, so that this checks progress and not speed.
+    // Wait in steps, so that the timeout checks progress rather than speed.
     for expected in (50..=500).step_by(50) {
         wait_for("more good ones", || {
             let counts_so_far = totals(&cluster, 0, "good");
@@ -270,7 +272,7 @@ fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
         started_at.elapsed()
     );
 
-    // Both secrets sign while the receiver changes over.
+    // After a rotation, requests are signed with both secrets, so that the receiver has time to switch.
     let old = created["secret"].as_str().expect("a secret");
     let rotated = expect_ok(
         &cluster,
@@ -336,7 +338,7 @@ fn a_backlog_is_delivered_in_batches_over_reused_connections() {
     let settings = json!({"processing_timeout_s": 600});
     expect_ok(&cluster, 0, "PUT", "/v1/queues/q", &settings);
     send(&cluster, 0, "q", MESSAGES);
-    // Too large for the memory that a batch reserves, if the batch is small.
+    // Add bodies that exceed the memory that a small batch reserves.
     let large = json!({"body": "x".repeat(120_000)});
     for _ in 0..3 {
         expect_ok(&cluster, 0, "POST", "/v1/queues/q/messages", &large);
@@ -395,7 +397,8 @@ fn any_node_allows_pulls_as_soon_as_the_webhook_is_removed() {
     }
 }
 
-/// While a receiver is left alone no message dies. Two that he can never take are the oldest, and tried first.
+/// Failures do not count while the circuit breaker is open. Two *poison* messages always fail, and they are the oldest,
+/// so they are tried first.
 #[test]
 fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
     let binary = trellis_binary().expect("the binary was built");
@@ -416,7 +419,7 @@ fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
     let queue = || expect_ok(&cluster, 0, "GET", "/v1/queues/hooks", &Value::Null);
     wait_for("receiver that is left alone", || {
         let queue = queue();
-        // Also by the message that was under way to him.
+        // Also wait for the delivery that was in flight when the breaker opened.
         let is_breaker_open = queue["consumer"]["rests_s"].is_u64() && queue["in_flight"] == 0;
         is_breaker_open.then_some(()).ok_or(queue)
     });
@@ -431,7 +434,7 @@ fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
         let counts = totals(&cluster, 0, "hooks");
         (counts["done"] == 8).then_some(()).ok_or(counts)
     });
-    // Now that he is known to be well they fail by themselves.
+    // Now that other messages have succeeded, the failures of the poison messages count against them.
     wait_for("death of one that he can't take", || {
         let queue = queue();
         (queue["buried"].as_u64() >= Some(1))
@@ -440,7 +443,7 @@ fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
     });
 }
 
-/// Each is due in the second in which the leader dies.
+/// Forty one-time schedules are due in the second in which the leader is killed.
 #[test]
 fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
     let binary = trellis_binary().expect("the binary was built");
@@ -479,7 +482,8 @@ fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
     assert_eq!(status, 404, "a dry run stores nothing");
 
     let count = 40;
-    // Late enough for all of them to be there, however slow the machine is.
+    // Measure how long it takes to create a schedule, and choose a due time by which all of them exist, even on a slow
+    // machine.
     let started_at = Instant::now();
     for _ in 0..count / 4 {
         expect_ok(&cluster, follower, "PUT", "/v1/schedules/daily", &daily);
@@ -504,7 +508,7 @@ fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
             &once,
         );
     }
-    // Time itself is waited for here.
+    // Sleep until the schedules are due.
     thread::sleep(
         due.duration_since(Timestamp::now())
             .try_into()
@@ -539,7 +543,7 @@ fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
     assert_eq!(bodies, (0..count).collect::<Vec<u64>>(), "each once");
 }
 
-/// A drill must not write to customers.
+/// A restore drill must not send webhooks to production receivers.
 #[test]
 fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
     let binary = trellis_binary().expect("the binary was built");
@@ -556,7 +560,7 @@ fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
         result
     };
     let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
-    // The first thing that this cluster is asked for. It has a queue of its own.
+    // This is the cluster's first API request. A schedule with a URL creates its own queue.
     let yearly = json!({"cron": "@yearly", "url": receiver.url(), "body": "happy new year"});
     let created = call("PUT", "/v1/schedules/wishes", &yearly);
     assert!(created["secret"].is_string(), "{created}");

@@ -1,4 +1,4 @@
-//! Workers that are handed batches over one WebSocket.
+//! Workers that receive batches over a WebSocket (`/v1/work`).
 
 use std::{collections::BTreeMap, io::ErrorKind, net::TcpStream, time::Duration};
 
@@ -23,7 +23,7 @@ fn start_cluster(nodes: u16, settings: &[(&str, &str)]) -> Cluster {
     Cluster::start_with_env(&binary, nodes, settings).expect("a cluster")
 }
 
-/// What must succeed, at any node that can do it.
+/// Sends an API request to `node`, asserts a 2xx status, and returns the JSON body.
 fn expect_ok(cluster: &Cluster, node: u16, method: &str, path: &str, body: Value) -> Value {
     let (address, path) = (cluster.api_address(node), format!("/v1{path}"));
     let body = if body.is_null() {
@@ -66,7 +66,7 @@ impl Worker {
         Self(tungstenite::client(request, stream).expect("a WebSocket").0)
     }
 
-    /// One that works for these queues.
+    /// Connects to `node` and sends these subscription frames.
     fn subscribe(cluster: &Cluster, node: u16, subscriptions: &[Value]) -> Self {
         let mut worker = Self::connect(cluster, node, &[]);
         subscriptions
@@ -80,7 +80,7 @@ impl Worker {
         self.0.send(text).expect("the socket is open");
     }
 
-    /// The next thing that it is told; how the connection ends else.
+    /// Returns the next text frame as JSON. If the connection ends, returns its close code, if it has one.
     fn try_receive(&mut self) -> Result<Value, Option<CloseCode>> {
         loop {
             match self.0.read() {
@@ -88,7 +88,7 @@ impl Worker {
                 Ok(Message::Close(frame)) => return Err(frame.map(|frame| frame.code)),
                 Ok(_) => {}
                 Err(Error::ConnectionClosed | Error::Protocol(_)) => return Err(None),
-                // So it is if the node is killed before it has read all.
+                // The connection is reset if the node is killed while it has unread input.
                 Err(Error::Io(error)) if error.kind() == ErrorKind::ConnectionReset => {
                     return Err(None);
                 }
@@ -101,7 +101,7 @@ impl Worker {
         self.try_receive().expect("a frame")
     }
 
-    /// The next batch: its number, queue, and bodies with their leases.
+    /// Returns the next batch's number, its queue, and the lease ID for each message body.
     fn next_batch(&mut self) -> (u64, String, BTreeMap<u64, String>) {
         loop {
             let frame = self.receive();
@@ -153,7 +153,7 @@ fn a_worker_receives_batches_from_several_queues_and_settles_each_message() {
     let (batch, queue, first) = worker.next_batch();
     let bodies: Vec<_> = first.keys().copied().collect();
     assert_eq!((&*queue, bodies), ("mail", (0..10).collect()));
-    // Two come at once, and the batch is filled for a while.
+    // These two messages do not fill a batch of three, so the node waits for more.
     send(&cluster, "reports", 0..2);
     worker.send_frame(&json!({"batch": batch, "retry": [first[&3]], "ack": [first[&4]]}));
     let frame = worker.receive();
@@ -163,7 +163,7 @@ fn a_worker_receives_batches_from_several_queues_and_settles_each_message() {
         "{frame}"
     );
 
-    // Those that failed come again, behind what came later or not.
+    // The retried message is delivered again, in this batch or a later one.
     let (batch, _, second) = worker.next_batch();
     assert_eq!(second.len(), 10);
     let acked_lease = second.values().next().expect("ten");
@@ -216,7 +216,8 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
         json!({"max_retries": 9, "retry_delay_s": 0}),
     );
     send(&cluster, "q", 0..5);
-    // Who waits already may get the first by itself when they return.
+    // Wait for the batch to fill. Otherwise a waiting worker could get the first returned message in a batch of its
+    // own.
     let subscription = [json!({"queue": "q", "max_batch_size": 5, "max_batch_wait_ms": 2_000})];
     let all: Vec<u64> = (0..5).collect();
     let bodies = |worker: &mut Worker| worker.next_batch().2.into_keys().collect::<Vec<_>>();
@@ -240,7 +241,7 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
         (totals == [0, 5]).then_some(()).ok_or(totals)
     });
 
-    // A node that stops lets its worker finish, and nothing fails.
+    // A node that stops on SIGTERM lets its worker finish the batch, so no message fails.
     let mut worker = Worker::subscribe(&cluster, 2, &subscription);
     finish_batch_during_stop(&cluster, &mut worker, 2);
     send(&cluster, "q", 0..5);
@@ -253,13 +254,14 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
     });
     let mut worker = Worker::subscribe(&cluster, 1, &subscription);
     assert_eq!(bodies(&mut worker), all);
-    // And one dies without a word.
+    // A killed node does not cause failures either.
     cluster.kill(1).expect("the node is running");
     assert!(worker.try_receive().is_err());
     assert_eq!(totals(&cluster, "q"), [5, 5]);
 }
 
-/// Stops the node while the worker has a batch, which it can still settle before it is sent away.
+/// Sends SIGTERM to the node while the worker has a batch. The worker can still settle it, and the node then closes the
+/// connection.
 fn finish_batch_during_stop(cluster: &Cluster, worker: &mut Worker, node: u16) {
     let (batch, ..) = worker.next_batch();
     kill_process(cluster.pid(node).expect("a process"), Signal::TERM).expect("the node is running");
@@ -269,7 +271,7 @@ fn finish_batch_during_stop(cluster: &Cluster, worker: &mut Worker, node: u16) {
             .then_some(())
             .ok_or(state.to_string())
     });
-    // Longer than a node keeps a connection without work.
+    // Wait longer than the 2 s after which a stopping node closes an idle connection.
     std::thread::sleep(Duration::from_secs(3));
     worker.send_frame(&json!({"batch": batch}));
     assert!(worker.receive()["results"].is_object());
@@ -331,7 +333,7 @@ fn a_worker_needs_permission_for_each_queue_and_loses_access_with_its_token() {
 fn a_batch_is_delivered_as_soon_as_it_cannot_grow() {
     let cluster = start_cluster(1, &[]);
     for (queue, concurrency, size) in [("full", 100, 5), ("limited", 3, 3)] {
-        // A batch that waited for its time would outlast the test's patience.
+        // A batch that waited for `max_batch_wait_ms` would exceed the socket's read timeout.
         let settings = json!({"concurrency": concurrency, "processing_timeout_s": 600});
         expect_ok(&cluster, 0, "PUT", &format!("/queues/{queue}"), settings);
         send(&cluster, queue, 0..1);

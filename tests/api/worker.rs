@@ -1,4 +1,4 @@
-//! `trellis worker`: a shell script works through a queue while a node dies.
+//! `trellis worker` with a shell script: node failures, SIGHUP and permissions.
 
 use std::{
     fs, io,
@@ -13,7 +13,8 @@ use trellis_tests::{Roles, wait_for};
 
 const MESSAGES: usize = 200;
 
-/// `trellis queues …` at this address. It has to succeed.
+/// Runs `trellis queues` against `api`, asserts that it succeeds, and returns its output as JSON, or null if it is not
+/// JSON.
 fn queues(api: &str, args: &[&str], input: Option<&Path>) -> Value {
     let stdin = match input {
         Some(path) => fs::File::open(path).expect("a file").into(),
@@ -30,7 +31,7 @@ fn queues(api: &str, args: &[&str], input: Option<&Path>) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-/// What has become of its messages: how many are done, and how often one has failed.
+/// Returns the queue's numbers of acknowledged messages and of failed deliveries.
 fn totals(api: &str, queue: &str) -> [u64; 2] {
     let stats = queues(api, &["stats", queue, "--json"], None);
     ["done", "failed"].map(|name| stats["totals"][name].as_u64().expect("a number"))
@@ -41,7 +42,7 @@ fn a_script_processes_each_message_once_although_the_leader_is_killed() {
     check_processed_once_despite(Cluster::kill);
 }
 
-/// As when a machine is switched off: what was asked on its connections is never answered.
+/// A frozen node behaves like a machine that is switched off: requests on its open connections get no response.
 #[test]
 fn a_script_processes_each_message_once_although_the_leader_is_frozen() {
     check_processed_once_despite(Cluster::freeze);
@@ -52,13 +53,13 @@ fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Resu
     let cluster = Cluster::start(&binary, 3).expect("a cluster");
     let roles = Roles::discover(&cluster);
     let leader = roles.leader;
-    // The node that dies is the first one that it asks.
+    // List the leader first, so that the worker starts on the node that will fail.
     let api = [leader, roles.followers[0]].map(|node| cluster.api_address(node).to_string());
 
     let dir = temporary_dir().expect("a directory");
     let (messages, done) = (dir.path().join("messages"), dir.path().join("done"));
     let lines: Vec<_> = (0..MESSAGES).map(|number| number.to_string()).collect();
-    // As an editor on Windows saves it.
+    // Add a byte order mark and CRLF line endings, as a Windows editor would.
     fs::write(&messages, format!("\u{feff}{}", lines.join("\r\n"))).expect("written");
     queues(&api[1], &["create", "work"], None);
     queues(&api[1], &["send", "work", "--lines"], Some(&messages));
@@ -74,7 +75,7 @@ fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Resu
         count => Err(count),
     });
     inject_fault(&cluster, leader).expect("the node was running");
-    // In steps, because each failover waits for a timeout, and a busy machine is slow in between.
+    // Wait in steps, because each failover waits for a timeout, and a busy machine is slow in between.
     for expected in [MESSAGES / 2, MESSAGES - 4, MESSAGES] {
         wait_for("more work", || match read_done().lines().count() {
             count if count >= expected => Ok(()),
@@ -89,7 +90,8 @@ fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Resu
     assert_eq!(totals(&api[1], "work"), [MESSAGES as u64, 0]);
 }
 
-/// The terminal in which it runs is closed: what runs is finished, and its outcome told. With `nohup` nothing ends.
+/// When its terminal closes, a worker finishes the running command, reports the outcome and exits. If SIGHUP is
+/// ignored, as under `nohup`, it keeps running.
 #[test]
 fn sighup_stops_a_worker_gracefully_unless_it_is_ignored() {
     let binary = trellis_binary().expect("the binary was built");
@@ -97,7 +99,7 @@ fn sighup_stops_a_worker_gracefully_unless_it_is_ignored() {
     let api = cluster.api_address(0).to_string();
     let dir = temporary_dir().expect("a directory");
     let [started_file, may_end_file] = ["begun", "may-end"].map(|name| dir.path().join(name));
-    // The first time it fails, so that there is something to say where nobody listens any more.
+    // The first attempt fails, so that the worker has something to write to its closed standard error.
     let script = format!(
         "touch {}; until [ -e {} ]; do sleep 0.02; done; [ $TRELLIS_ATTEMPT != 1 ]",
         started_file.display(),
@@ -132,7 +134,7 @@ fn sighup_stops_a_worker_gracefully_unless_it_is_ignored() {
     queues(&api, &["send", "work", "2"], None);
     let worker = start_and_hang_up("ignore");
     fs::write(&may_end_file, "").expect("written");
-    // It takes more than the delivery that it had when the terminal was closed.
+    // The worker continues beyond the delivery that it was processing when the terminal closed.
     wait_for("all messages", || match totals(&api, "work") {
         [2, _] => Ok(()),
         totals => Err(totals),
@@ -151,7 +153,7 @@ fn a_token_that_may_only_consume_is_enough_for_a_worker() {
         let output = create.arg(&file).output().expect("the command starts");
         assert!(output.status.success(), "{output:?}");
         let path = dir.path().join(permission.replace(':', "-"));
-        // As an editor on Windows saves it.
+        // Add a byte order mark and a CRLF, as a Windows editor would.
         let secret = String::from_utf8_lossy(&output.stdout).into_owned();
         fs::write(&path, format!("\u{feff}{secret}\r\n")).expect("written");
         path.display().to_string()
@@ -198,7 +200,7 @@ impl Worker {
         kill_process(id, signal).expect("it runs");
     }
 
-    /// It finishes what runs, and ends as if all were well.
+    /// Sends SIGTERM, and asserts that the worker exits successfully.
     fn stop(mut self) {
         self.signal(Signal::TERM);
         self.wait_for_success();

@@ -1,12 +1,12 @@
-//! Nodes that come back at other addresses. Names in DNS are asked again at every connect and need nothing of this;
-//! here the addresses themselves change.
+//! Nodes that restart with a different peer address. A DNS name is resolved again for each connection, so these tests
+//! change the configured address itself.
 
 use serde_json::Value;
 use trellis_testkit::process::free_base_port;
 use trellis_tests::{Client, Nodes, wait_for};
 use trellis_types::TubeName;
 
-/// Found by a newcomer: the leader went on calling the old address until somebody else led.
+/// The leader must switch to the new address within its term, without an election.
 #[test]
 fn the_current_leader_learns_the_new_address_of_a_member() {
     let mut nodes = Nodes::start(3);
@@ -34,14 +34,15 @@ fn the_current_leader_learns_the_new_address_of_a_member() {
     );
 }
 
-/// Without a majority where the membership says it is, nobody can be elected to record where it is now.
+/// With the old address there is no majority, so no leader can be elected to record the new one. The nodes must
+/// reconnect first.
 #[test]
 fn a_moved_node_of_a_two_node_cluster_announces_its_new_address() {
     let mut nodes = Nodes::start(2);
     let (leader, new_base_port) = (nodes.leader(), free_base_port().expect("ports"));
     let moved_node = 1 - leader;
     nodes.kill(moved_node);
-    // What a leader appends now makes its log the longer one: the mover can't be elected.
+    // The leader may append entries meanwhile. Its log is then the longer one, and the moved node cannot be elected.
     wait_for("leader that notices", || {
         let status = nodes.status(leader);
         if status["ready"] == false {

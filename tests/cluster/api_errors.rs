@@ -1,4 +1,5 @@
-//! What the HTTP API says when the cluster is in trouble: each code once, from real nodes.
+//! The error codes that the HTTP API returns when a real cluster is not serving, has no majority, or is low on disk or
+//! memory.
 
 use std::{process::Command, time::Duration};
 
@@ -10,7 +11,7 @@ use trellis_testkit::{
 };
 use trellis_tests::{Nodes, wait_for};
 
-/// Nodes with an API of their own, and these settings.
+/// Prepares nodes that have an API port and these environment variables. They are not started yet.
 fn prepare_nodes(count: u16, settings: &[(&str, &str)]) -> Nodes {
     let mut nodes = Nodes::prepare(count, &trellis_binary().expect("the binary was built"));
     for node in 0..count.into() {
@@ -24,7 +25,7 @@ fn prepare_nodes(count: u16, settings: &[(&str, &str)]) -> Nodes {
     nodes
 }
 
-/// Status and JSON.
+/// Sends an API request to `node`, and returns the status and the JSON body.
 fn request(nodes: &Nodes, node: usize, method: &str, path: &str, body: &Value) -> (u16, Value) {
     let clients = nodes.address(node);
     let api = (clients.ip(), clients.port() + 3).into();
@@ -45,7 +46,7 @@ fn expect_ok(nodes: &Nodes, node: usize, method: &str, path: &str, body: Value) 
     result
 }
 
-/// Sends plain messages, and says which code comes.
+/// Sends one message without labels, and returns the status and the error code.
 fn send_message(nodes: &Nodes, node: usize) -> (u16, Value) {
     let (status, result) = request(
         nodes,
@@ -60,7 +61,7 @@ fn send_message(nodes: &Nodes, node: usize) -> (u16, Value) {
 #[test]
 fn a_node_that_is_not_serving_or_has_no_majority_reports_that_nothing_was_done() {
     let mut nodes = prepare_nodes(3, &[("TRELLIS_COMMIT_TIMEOUT_MS", "1000")]);
-    // One alone has no cluster yet.
+    // One node of three cannot bootstrap the cluster.
     nodes.start_node(0);
     let starting = wait_for("an answer", || {
         let api = (nodes.address(0).ip(), nodes.address(0).port() + 3).into();
@@ -77,7 +78,7 @@ fn a_node_that_is_not_serving_or_has_no_majority_reports_that_nothing_was_done()
     expect_ok(&nodes, 0, "PUT", "/queues/q", json!({}));
     assert_eq!(send_message(&nodes, 0).0, 200);
 
-    // A follower that takes no messages (SIGUSR1), and the leader still does.
+    // SIGUSR1 puts a follower in drain mode. It refuses messages, while the leader still accepts them.
     let leader = nodes.leader();
     let [one, other] = [1, 2].map(|next| (leader + next) % 3);
     nodes.nodes[one]
@@ -91,7 +92,8 @@ fn a_node_that_is_not_serving_or_has_no_majority_reports_that_nothing_was_done()
 
     nodes.kill(leader);
     nodes.kill(one);
-    // What it has on the way when they die may have been done; what comes later was not.
+    // A request that is in flight when the majority is lost has an unknown outcome. Later ones report that nothing was
+    // done.
     wait_for("certainty", || match send_message(&nodes, other) {
         (503, code) if code == "no_majority" => Ok(()),
         result => Err(result),
@@ -100,7 +102,7 @@ fn a_node_that_is_not_serving_or_has_no_majority_reports_that_nothing_was_done()
 
 #[test]
 fn a_cluster_that_is_low_on_disk_or_memory_reports_it() {
-    // Its disk is short when less than nine tenths are free, or 2^60 bytes: that is always so.
+    // The smaller of the two thresholds applies, so the disk counts as low unless 90% of it is free.
     let low_disk_settings = [
         ("TRELLIS_DISK_LOW_BYTES", "1152921504606846976"),
         ("TRELLIS_DISK_LOW_PERCENT", "90"),
@@ -119,7 +121,7 @@ fn a_cluster_that_is_low_on_disk_or_memory_reports_it() {
     });
     drop(low_disk);
 
-    // The least that a node may have holds about 36,000 messages with a label.
+    // 128 MiB, the smallest allowed memory limit, holds about 36,000 messages with a label.
     let mut low_memory = prepare_nodes(1, &[("TRELLIS_MEMORY_BYTES_MAX", "134217728")]);
     low_memory.start_all();
     expect_ok(&low_memory, 0, "PUT", "/queues/q", json!({}));
@@ -144,7 +146,7 @@ fn a_cluster_that_is_low_on_disk_or_memory_reports_it() {
         }
     });
 
-    // Only workers make room again: they get messages though nothing more is remembered.
+    // Workers must still get messages while memory is full, because that is how memory is freed.
     let clients = low_memory.address(0);
     let api = format!("{}:{}", clients.ip(), clients.port() + 3);
     let mut worker = Command::new(trellis_binary().expect("the binary was built"));

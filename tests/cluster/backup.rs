@@ -1,4 +1,4 @@
-//! Jobs that outlive their cluster: backups, and what one node has left.
+//! Disaster recovery: saving and restoring backups, and recovering a cluster from its last surviving node.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +14,7 @@ use trellis_tests::{Client, Load, Nodes, get, wait_for};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// What `trellis` answers, and its exit code. The admin port that it asks is node 0's.
+/// Runs `trellis` against node 0's admin port. Returns the exit code, and standard output followed by standard error.
 fn trellis(nodes: &Nodes, args: &[&str]) -> (i32, String) {
     let mut command: Command = clean_command(&trellis_binary().expect("the binary was built"));
     let url = format!("http://{}", nodes.admin_address(0));
@@ -25,14 +25,14 @@ fn trellis(nodes: &Nodes, args: &[&str]) -> (i32, String) {
     (output.status.code().unwrap_or(-1), text)
 }
 
-/// What it prints, as JSON; it did what it was asked.
+/// Runs `trellis` with `--json`, asserts that it succeeds, and returns the parsed output.
 fn trellis_json(nodes: &Nodes, args: &[&str]) -> Value {
     let (code, output) = trellis(nodes, &[args, &["--json"]].concat());
     assert_eq!(code, 0, "{args:?}: {output}");
     serde_json::from_str(&output).unwrap_or_else(|error| panic!("{error}: {output}"))
 }
 
-/// Restores `file` into the folder of a node that does not run yet.
+/// Restores the backup `file` into the data directory of a stopped node.
 fn restore(nodes: &Nodes, node: usize, file: &str) -> Value {
     let members = nodes.members().join(",");
     let LaunchConfig {
@@ -59,7 +59,7 @@ fn restore(nodes: &Nodes, node: usize, file: &str) -> Value {
     )
 }
 
-/// Jobs in all states, in a tube that nobody else uses.
+/// Puts 20 jobs into the tube `kept`: 13 ready, 1 reserved, 5 delayed and 1 buried.
 fn put_sample_jobs(nodes: &Nodes) -> Vec<JobId> {
     let mut client = client(nodes, 0, "kept");
     let jobs: Vec<JobId> = (0..20)
@@ -74,7 +74,7 @@ fn put_sample_jobs(nodes: &Nodes) -> Vec<JobId> {
     client
         .expect_reply(&Request::Bury { job, priority }, &Reply::Buried)
         .expect("a burial");
-    // This one is held until the cluster is gone.
+    // Leak the connection, so that this job stays reserved.
     client.reserve(5).expect("a reserve").expect("a job");
     std::mem::forget(client);
     jobs
@@ -85,7 +85,7 @@ fn client(nodes: &Nodes, node: usize, tube: &str) -> Client {
     Client::for_tube(nodes.address(node), &tube).expect("a client")
 }
 
-/// The states of the jobs in the tube `kept`.
+/// Returns the numbers of ready, reserved, delayed and buried jobs in the tube `kept`.
 fn job_counts(nodes: &Nodes, node: usize) -> [String; 4] {
     let tube = TubeName::parse(b"kept").expect("a valid name");
     let stats = client(nodes, node, "other").statistics(&Request::StatsTube(tube));
@@ -111,7 +111,7 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
     ledger.assert_no_error();
     println!("{saved:#}");
 
-    // It is whole, private, and not replaced by accident.
+    // The backup is readable only by its owner, is not overwritten without `--force`, and passes verification.
     let mode = std::os::unix::fs::PermissionsExt::mode(
         &fs::metadata(&file).expect("it exists").permissions(),
     );
@@ -128,7 +128,7 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
         "{metrics}"
     );
 
-    // All machines are lost, and there are new ones.
+    // Lose all nodes and their disks. Only node 0 is restored; the others start empty.
     for node in 0..3 {
         nodes.kill(node);
         fs::remove_dir_all(nodes.data_dir(node)).expect("the directory is removed");
@@ -138,7 +138,7 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
     nodes.start_all();
     assert_eq!(nodes.status(2)["cluster"], restored["new_cluster"]);
 
-    // Who held a job is gone, so it is ready again.
+    // The reserved job is ready again, because its worker's session has ended.
     wait_for("jobs as they were", || match job_counts(&nodes, 2) {
         counts if counts == ["14", "0", "5", "1"] => Ok(()),
         counts => Err(counts),
@@ -154,7 +154,8 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
         "{new_job} may collide with an ID of the old cluster"
     );
 
-    // What was acknowledged before the backup and not delivered until it was saved is there.
+    // Every job that was acknowledged before the backup began is restored, unless it was delivered before the backup
+    // ended.
     let mut worker = self::client(&nodes, 0, "busy");
     let mut found = BTreeSet::new();
     while let Some((job, body)) = worker.reserve(0).expect("a reserve") {
@@ -170,7 +171,7 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
         .collect();
     assert!(lost.is_empty(), "{lost:?}");
 
-    // Nothing is done twice where a node is there already.
+    // A restore refuses the data directory of a running node.
     let (code, output) = trellis(
         &nodes,
         &["restore", &file, "--data-dir", &data_dir_arg(&nodes, 0)],
@@ -202,7 +203,8 @@ fn saving_with_keep_deletes_the_oldest_backups_and_no_unrelated_file() {
     let first = trellis_json(&nodes, &["backup", "save", &dir_arg]);
     let first = PathBuf::from(first["file"].as_str().expect("a name"));
     let backup = fs::read(&first).expect("a backup");
-    // Older ones of this cluster, one of another, and what only looks alike.
+    // Add three older backups of this cluster, a partial one, and files whose name or content is not that of a
+    // generated backup.
     for day in 1..=3 {
         write(&format!("trellis-2020010{day}T000000Z.trellis"), &backup);
     }
@@ -250,7 +252,7 @@ fn now_ms() -> u64 {
     now.expect("a time").as_millis() as u64
 }
 
-/// Two of three disks are lost for good.
+/// Two of the three disks are lost permanently.
 #[test]
 fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
     let mut nodes = Nodes::start(3);
@@ -260,7 +262,7 @@ fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
     // The other two are a majority, so the survivor may lag until it has served a read.
     assert_eq!(job_counts(&nodes, survivor), ["13", "1", "5", "1"]);
     nodes.kill(survivor);
-    // What it does not hear of is what may be lost.
+    // The survivor never receives this job, so the recovery loses it.
     let mut producer = client(&nodes, 0, "unheard");
     let lost_job = producer.put("told while it was away", 0).expect("a put");
 
@@ -303,7 +305,7 @@ fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
         Reply::NotFound
     );
 
-    // An old member comes back with its old folder: it must not go on where the others stopped.
+    // An old member that returns with its old data directory must exit instead of continuing the replaced cluster.
     let copied = Command::new("cp")
         .arg("-r")
         .args([old.data_dir(1), nodes.data_dir(1)])
@@ -318,7 +320,7 @@ fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
         nodes.log(1)
     );
 
-    // With empty folders both come in by themselves.
+    // With empty data directories, both nodes join the new cluster without an operator's command.
     fs::remove_dir_all(nodes.data_dir(1)).expect("the directory is removed");
     nodes.start_node(0);
     nodes.start_node(1);
@@ -333,7 +335,7 @@ fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
     let new = self::client(&nodes, 1, "kept")
         .request(&request)
         .expect("a response");
-    // A client remembers the ID of the lost job.
+    // A client may remember the ID of the lost job, so that ID must not be reused.
     assert!(
         matches!(new, Reply::Inserted(job) if job > lost_job),
         "{new:?}"

@@ -1,4 +1,5 @@
-//! What a person does with a cluster on the first day.
+//! Basic behavior of a cluster: serving through any node, file permissions, documented metrics, staying idle, and
+//! replacing a lost disk.
 
 use std::{
     fs,
@@ -17,7 +18,8 @@ use trellis_tests::{Client, Roles, get, status, wait_for};
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// Says `lines` to a server with netcat and returns what it answers. The last line is `quit`, so the server closes.
+/// Sends `lines` to a server with netcat and returns its replies. The last line must be `quit`, so that the server
+/// closes the connection.
 fn netcat(address: SocketAddr, lines: &str) -> String {
     use io::Write;
 
@@ -31,7 +33,7 @@ fn netcat(address: SocketAddr, lines: &str) -> String {
     input
         .write_all(lines.replace('\n', "\r\n").as_bytes())
         .expect("nc reads");
-    // nc stays for as long as either side may still say something.
+    // nc does not exit while its standard input is open.
     drop(input);
     let output = nc
         .wait_with_output()
@@ -59,7 +61,8 @@ fn a_job_put_on_one_node_is_reserved_on_another_and_gone_on_the_third() {
     );
 }
 
-/// Jobs are private, also those in a folder that an older version or a copy has left open.
+/// A node also tightens the permissions of an existing data directory, which an older version or a copy may have left
+/// readable.
 #[test]
 fn no_other_user_of_the_machine_can_read_jobs() {
     let binary = trellis_binary().expect("the binary was built");
@@ -78,9 +81,9 @@ fn no_other_user_of_the_machine_can_read_jobs() {
     assert_eq!(accessible_to_others(&dir), [] as [PathBuf; 0]);
 }
 
-/// What under `path` somebody else than its owner may use.
+/// Returns the files and directories under `path` that grant any permission to the group or to others.
 fn accessible_to_others(path: &Path) -> Vec<PathBuf> {
-    // RocksDB removes files while we look.
+    // RocksDB may remove a file during the walk.
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return Vec::new();
     };
@@ -94,12 +97,12 @@ fn accessible_to_others(path: &Path) -> Vec<PathBuf> {
     accessible
 }
 
-/// Bugs on purpose are for the suites (`crates/types/src/seeded.rs`): what chooses one of them is
-/// not even in the binary.
+/// Seeded bugs exist only to evaluate the test suites. A normal binary must not even contain the name of the variable
+/// that selects one, `SEEDED_BUG`.
 #[test]
 fn the_binary_contains_no_seeded_bugs() {
     let binary = fs::File::open(trellis_binary().expect("a trellis binary")).expect("readable");
-    // Cut at its first letter, the word begins some piece if it is anywhere.
+    // Split the file at each `S`. If the name occurs anywhere, the rest of it starts one of the pieces.
     let names_variable =
         |piece: io::Result<Vec<u8>>| piece.expect("readable").starts_with(b"EEDED_BUG");
     assert!(!io::BufReader::new(binary).split(b'S').any(names_variable));
@@ -125,12 +128,12 @@ fn every_metric_is_documented() {
     );
 }
 
-/// Design 4: an idle cluster writes nothing.
+/// See design 4.5.
 #[test]
 fn an_idle_cluster_writes_nothing() {
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start(&binary, 3).expect("a cluster");
-    // A worker that waits is no reason to write either.
+    // A blocked reserve must not cause further writes either.
     let tube = TubeName::parse(b"quiet").expect("a valid name");
     let mut worker = Client::for_tube(cluster.address(1), &tube).expect("a client");
     worker.send(&Request::Reserve).expect("sent");
@@ -168,7 +171,7 @@ fn an_idle_cluster_writes_nothing() {
     assert_eq!(settled.len(), 6, "{settled:?}");
 }
 
-/// Design 12: an empty disk under a known name is a new node id.
+/// A node with a known name and an empty disk gets a new ID (design 12.4).
 #[test]
 fn a_node_that_lost_its_data_directory_rejoins_as_a_new_member() {
     let binary = trellis_binary().expect("the binary was built");
@@ -183,7 +186,7 @@ fn a_node_that_lost_its_data_directory_rejoins_as_a_new_member() {
     let before = member(&cluster, survivor, victim);
 
     cluster.kill(victim).expect("the node was running");
-    // `trellis local` starts it again after three seconds, and finds nothing.
+    // `trellis local` restarts the node after three seconds, now without its data.
     fs::remove_dir_all(cluster.data_dir().join(format!("node-{victim}")))
         .expect("the directory is removed");
     let after = wait_for("new voter under the old name", || {
@@ -219,7 +222,7 @@ fn a_node_that_lost_its_data_directory_rejoins_as_a_new_member() {
     }
 }
 
-/// What node `asked` knows of the member that is node `about` of the cluster.
+/// Returns the entry for node `subject` in the member list that node `observer` reports.
 fn member(cluster: &Cluster, observer: u16, subject: u16) -> Value {
     let status = status(cluster.admin_address(observer)).expect("the node is running");
     let name = Value::from(format!("trellis-{subject}"));

@@ -1,6 +1,8 @@
-//! A cluster of real processes under a recorded load while its nodes are killed; then the checker's
-//! word on it. `CHECKED_SECONDS`, `CHECKED_SEED` and `CHECKED_PROFILE` make it longer and other;
-//! the history is kept if it is not sound.
+//! Records a workload on a cluster of real processes while nodes are killed or frozen, then runs the checker on the
+//! history.
+//!
+//! `CHECKED_SECONDS`, `CHECKED_SEED` and `CHECKED_PROFILE` set the duration, seed and workload profile. The history
+//! file is kept if the check fails or `CHECKED_KEEP` is set.
 
 use std::{
     cell::RefCell,
@@ -22,7 +24,7 @@ use trellis_testkit::{
     recording::{NodeAddress, Recording},
 };
 
-/// What a test may say by the environment.
+/// Parses an environment variable, or returns `default` if it is unset or invalid.
 fn env_or<T: std::str::FromStr>(name: &str, default: T) -> T {
     env::var(name)
         .ok()
@@ -30,13 +32,14 @@ fn env_or<T: std::str::FromStr>(name: &str, default: T) -> T {
         .unwrap_or(default)
 }
 
-/// A history on disk that goes unless it is needed.
+/// A three-node cluster, and the workload whose history is being recorded.
 struct CheckedRun {
+    /// The history file.
     path: PathBuf,
     seed: u64,
     cluster: Cluster,
     recording: Recording,
-    /// The processes that nodes had when they were killed.
+    /// The PID that each node had when it was last killed.
     killed: RefCell<BTreeMap<u16, Option<Pid>>>,
 }
 
@@ -87,7 +90,7 @@ impl CheckedRun {
         }
     }
 
-    /// kill -9; whoever started the node starts it again after three seconds.
+    /// Kills the node with SIGKILL. `trellis local` restarts it after three seconds.
     fn kill(&self, node: u16) {
         let name = node_name(node);
         let pid = self.cluster.pid(node);
@@ -98,7 +101,7 @@ impl CheckedRun {
             .record_nemesis(1, "kill -9", &[&name], FaultStage::Once, was_killed);
     }
 
-    /// Waits until nodes that were killed answer again.
+    /// Waits until each of these killed nodes has a new process that accepts connections.
     fn wait_for_restart(&self, nodes: &[u16]) {
         for node in nodes {
             let killed_pid = self.killed.borrow().get(node).copied().flatten();
@@ -123,7 +126,7 @@ impl CheckedRun {
         }
     }
 
-    /// SIGSTOP, or SIGCONT.
+    /// Sends SIGSTOP if `frozen` is true, and otherwise SIGCONT.
     fn set_frozen(&self, node: u16, frozen: bool) {
         let (result, stage) = if frozen {
             (self.cluster.freeze(node), FaultStage::Begin)
@@ -134,6 +137,7 @@ impl CheckedRun {
             .record_nemesis(6, "SIGSTOP", &[&node_name(node)], stage, result.is_ok());
     }
 
+    /// Stops the workload and asserts that the history passes the checker.
     fn finish(mut self) -> io::Result<()> {
         let reply_count = self.recording.reply_count();
         println!("seed {}: {reply_count} answers", self.seed);
@@ -155,7 +159,7 @@ impl CheckedRun {
     }
 }
 
-/// How long the faults go on.
+/// How long a test runs its workload or injects faults: `CHECKED_SECONDS`, or `default` seconds.
 fn run_duration(default: u64) -> Duration {
     Duration::from_secs(env_or("CHECKED_SECONDS", default))
 }
@@ -175,7 +179,7 @@ fn nodes_are_killed_in_turn_and_no_invariant_is_violated() {
         thread::sleep(Duration::from_millis(2_500));
         run.kill(victim);
         run.wait_for_restart(&[victim]);
-        // Two at least, however long one takes to come back.
+        // Kill at least two nodes, however long a restart takes.
         if round > 0 && started_at.elapsed() > run_duration(8) {
             break;
         }
@@ -183,7 +187,8 @@ fn nodes_are_killed_in_turn_and_no_invariant_is_violated() {
     run.finish().expect("a history that can be read");
 }
 
-/// One freezes longer than elections take, and than the lease now and then; another dies meanwhile.
+/// One node is frozen for longer than an election takes, and another is killed meanwhile. A run that reaches the third
+/// round also freezes a node for longer than the node lease.
 #[test]
 fn a_node_is_frozen_while_another_is_killed_and_no_invariant_is_violated() {
     let run = CheckedRun::start("a_node_is_frozen", 2);

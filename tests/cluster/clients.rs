@@ -1,5 +1,7 @@
-//! Real clients of six languages tell their story (`clients/README.md`) over the followers of a cluster, and over
-//! beanstalkd, so that what the programs expect is what the reference does.
+//! Runs the scenario in `clients/README.md` with real client libraries in six languages.
+//!
+//! It runs through the followers of a cluster, and also against beanstalkd, which shows that the programs expect the
+//! reference behavior.
 
 use std::{
     io::Read,
@@ -26,10 +28,10 @@ const CLIENTS: &[&str] = &[
     "beaneater",
 ];
 
-/// A story has pauses of three seconds; the rest is for a busy machine.
+/// The scenario itself takes a few seconds. The rest is a margin for a busy machine.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How many stories are told at the same time.
+/// The number of client programs that run at the same time.
 const CONCURRENCY: usize = 4;
 
 #[test]
@@ -56,7 +58,7 @@ fn every_client_library_works_with_beanstalkd() {
     run_all_clients(server.address(), server.address());
 }
 
-/// Runs all programs, a few at a time, and fails with what the failed ones said.
+/// Runs all client programs, [`CONCURRENCY`] at a time, and panics with the output of those that failed.
 fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
     let mut waiting = CLIENTS.iter();
     let mut running: Vec<ClientProcess> = Vec::new();
@@ -82,7 +84,7 @@ fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-/// A program at work.
+/// A running client program.
 struct ClientProcess {
     client: &'static str,
     child: Child,
@@ -109,7 +111,7 @@ impl ClientProcess {
         }
     }
 
-    /// `None` while it runs; then what it said, as an error unless it told the whole story.
+    /// Returns `None` while the program runs, and then its output, which is an error if it failed or timed out.
     fn try_finish(&mut self) -> Option<Result<String, String>> {
         let status = match self.child.try_wait() {
             Ok(Some(status)) => status,
@@ -124,7 +126,7 @@ impl ClientProcess {
             }
         };
         let output = self.read_output();
-        // A missing library is a failure like any other: the programs say what they miss.
+        // A missing library counts as a failure, and the program's output names it.
         if status.success() && output.lines().any(|line| line.starts_with("ok ")) {
             Some(Ok(output))
         } else {
@@ -132,7 +134,7 @@ impl ClientProcess {
         }
     }
 
-    /// A story is a few lines, so the pipes hold it until the end.
+    /// Reads the output after the program has exited. It is only a few lines, so the pipes cannot fill up before that.
     fn read_output(&mut self) -> String {
         let mut output = String::new();
         if let Some(out) = &mut self.child.stdout {

@@ -1,4 +1,4 @@
-//! The commands that a chart runs in hooks and init containers, and IPv6-only operation.
+//! The commands that the Helm chart runs in hooks and init containers, and IPv6-only operation.
 
 use std::{
     fs::{self, File},
@@ -18,14 +18,14 @@ use trellis_testkit::{
 use trellis_tests::{Client, Nodes, wait_for};
 use trellis_types::TubeName;
 
-/// `trellis` with the words of `line`, run in `directory`.
+/// Builds a `trellis` command that runs in `directory`, with `line` split at spaces as its arguments.
 fn command(directory: &Path, line: &str) -> Command {
     let mut command = clean_command(&trellis_binary().expect("the binary was built"));
     command.args(line.split(' ')).current_dir(directory);
     command
 }
 
-/// Asserts the exit code and a part of the output. Returns standard output.
+/// Runs `trellis`, and asserts its exit code and that its output contains `expected_text`. Returns standard output.
 #[track_caller]
 fn expect_output(directory: &Path, line: &str, code: i32, expected_text: &str) -> Vec<u8> {
     let output = command(directory, line).output().expect("it runs");
@@ -52,7 +52,7 @@ fn a_directory_argument_selects_its_latest_valid_backup() {
     expect_output(work_dir, "backup list backups", 0, "no backups");
     expect_output(work_dir, "restore backups -b data", 65, "no valid backup");
 
-    // Names sort in the opposite order of time.
+    // The names sort in the opposite order to the backups' times.
     for name in ["d.trellis", "c", "b.trellis", "a.trellis"] {
         put(&nodes);
         let line = format!(
@@ -207,7 +207,7 @@ fn the_upgrade_check_reports_each_lost_node_and_recovery_is_repeatable() {
     recover("--give-up 0 --name trellis-0 -b node-0", 64, cluster);
     let flags = format!("--give-up {cluster} --name trellis-0 -b node-0");
     recover(&flags, 0, "first node");
-    // As if the first run had ended before it removed the node's quarantine.
+    // Imitate a first run that was interrupted before it removed the node's quarantine.
     let quarantine = Quarantine {
         kind: QuarantineKind::Ahead,
         reason: "it has entries that the cluster has lost".to_owned(),

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use trellis_testkit::process::{KillOnDrop, clean_command, trellis_binary};
 use trellis_tests::{Nodes, wait_for};
 
-/// Starts a drain whose limit is far longer than the test waits.
+/// Starts a drain whose timeout is far longer than the test waits.
 fn start_drain(nodes: &Nodes, node: usize) -> KillOnDrop {
     let child = clean_command(&trellis_binary().expect("the binary was built"))
         .args(["drain", "--wait", "600", "--addr"])
@@ -22,7 +22,7 @@ fn wait_for_step(nodes: &Nodes, node: usize, end: &str) {
     });
 }
 
-/// Node 2 is down, and node 0 waits for it.
+/// Returns a cluster in which node 2 is down, and node 0's drain is waiting for it.
 fn waiting_cluster() -> (Nodes, KillOnDrop) {
     let mut nodes = Nodes::start(3);
     nodes.kill(2);
@@ -47,7 +47,7 @@ fn a_node_outside_a_majority_does_not_wait() {
     nodes.kill(1);
     wait_for_step(&nodes, 0, "drained");
 
-    // After a restart it is not admitted to the cluster at all.
+    // After a restart, the node stays in the `hello` stage because no peer responds.
     nodes.kill(0);
     nodes.start_node(0);
     wait_for("node that waits for its peers", || match nodes.status(0) {

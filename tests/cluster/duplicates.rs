@@ -1,4 +1,4 @@
-//! Data folders that are copied, lost, or taken elsewhere: who is which node then.
+//! Node identity when data directories are copied, lost or moved. Two processes must not serve as the same node.
 
 use std::{fs, process::Command, thread, time::Duration};
 
@@ -8,7 +8,8 @@ use trellis_tests::{Client, Nodes, wait_for};
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// What `trellis` answers, and whether it did what it was asked. The admin port that it asks is node 0's.
+/// Runs `trellis` against node 0's admin port. Returns whether it succeeded, and standard output followed by standard
+/// error.
 fn trellis(nodes: &Nodes, args: &[&str]) -> (bool, String) {
     let mut command: Command = clean_command(&trellis_binary().expect("the binary was built"));
     let url = format!("http://{}", nodes.admin_address(0));
@@ -19,12 +20,12 @@ fn trellis(nodes: &Nodes, args: &[&str]) -> (bool, String) {
     (output.status.success(), output_text)
 }
 
-/// The node ends with a word about what to do, and without having let anybody in.
+/// Asserts that the node exits with an explanation, without having listened for clients.
 fn assert_stops_as_duplicate(nodes: &mut Nodes, node: usize) {
     let code = nodes.wait_for_exit(node).code();
     let log = nodes.log(node);
     assert_eq!(code, Some(76), "{log}");
-    // What the others have seen of the original since may give it away first.
+    // The node may be rejected as an outdated copy first, if its peers have seen the original make progress since.
     let messages = ["unbind --new-cluster", "outdated copy"];
     assert!(
         messages.iter().any(|message| log.contains(message)),
@@ -33,7 +34,8 @@ fn assert_stops_as_duplicate(nodes: &mut Nodes, node: usize) {
     assert!(!log.contains("listening for clients"), "{log}");
 }
 
-/// What the node waits for, as soon as that has `words` in it.
+/// Waits until the `waits_for` field of the node's status contains `expected`, and returns that field. The node must
+/// not become ready meanwhile.
 fn wait_until_blocked_on(nodes: &Nodes, node: usize, expected: &str) -> String {
     wait_for(expected, || {
         let status = nodes.status(node);
@@ -65,7 +67,8 @@ fn a_copied_cluster_stops_and_the_original_keeps_serving() {
     originals.put_and_reserve(1, 2, "after");
 }
 
-/// A frozen process keeps its sockets: whoever connects waits.
+/// A frozen process keeps its sockets open, so the copy gets no response and cannot rule out that the original is
+/// running.
 #[test]
 fn a_copy_waits_for_the_frozen_original_and_stops_when_it_resumes() {
     let originals = Nodes::start(3);
@@ -81,7 +84,7 @@ fn a_copy_waits_for_the_frozen_original_and_stops_when_it_resumes() {
     originals.wait_until_ready();
 }
 
-/// The machines of a cluster that has moved are switched on again.
+/// A cluster has been moved to new machines, and the old machines are switched on again.
 #[test]
 fn an_old_cluster_stops_when_its_copy_has_taken_over() {
     let mut old = Nodes::start(3);
@@ -140,7 +143,7 @@ fn copied_data_directories_become_a_separate_cluster_after_unbind() {
     }
 }
 
-/// Its configuration names nobody: it was the first one, and the others joined it.
+/// The first node's configuration lists no peers, because the others joined it.
 #[test]
 fn a_first_node_that_lost_its_disk_does_not_serve_an_empty_cluster() {
     let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
@@ -149,7 +152,8 @@ fn a_first_node_that_lost_its_disk_does_not_serve_an_empty_cluster() {
     nodes.launch(1).flags.push(join.clone());
     nodes.launch(2).flags.push(join);
     nodes.start_all();
-    // In the middle of a change of members a lost disk may be the one that the majority needs.
+    // Wait for the joins to finish. During a membership change, a majority may depend on the node that is about to lose
+    // its disk.
     wait_for("log that rests", || {
         let before = nodes.status(1)["last_log"].clone();
         thread::sleep(Duration::from_secs(1));
@@ -168,7 +172,7 @@ fn a_first_node_that_lost_its_disk_does_not_serve_an_empty_cluster() {
         "the client port must be closed"
     );
 
-    // What it says helps.
+    // The node's status names an address to join. Follow that advice.
     let join = reason
         .split('"')
         .find(|part| part.starts_with("127."))
@@ -180,7 +184,7 @@ fn a_first_node_that_lost_its_disk_does_not_serve_an_empty_cluster() {
     assert_eq!(nodes.status(0)["cluster"], cluster);
 }
 
-/// As the manual says it: a new `peer_address`, and the rest of the configuration as it was.
+/// Follows the manual: only the node's peer address changes, and its `initial_members` stays as it was.
 #[test]
 fn a_node_moves_although_its_initial_members_have_the_old_address() {
     let mut nodes = Nodes::start(3);
@@ -228,7 +232,7 @@ fn a_dead_node_is_replaced_by_one_with_another_name() {
     let join = format!("--join={}", nodes.launch(0).peers);
     nodes.launch(2).flags.push(join);
     nodes.start_node(2);
-    // It says what it waits for, and what to do if that never comes.
+    // The status reports that the change is waiting for the dead node, and suggests the command that removes it.
     wait_for("learner that waits for the dead one", || {
         let changes = [0, 1].map(|node| nodes.status(node)["changes"].to_string());
         if changes

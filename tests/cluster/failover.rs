@@ -1,4 +1,4 @@
-//! Nodes die, freeze and come back under load. `TRELLIS_ROUNDS` says how often each story is told.
+//! Kills the leader, or all nodes, under load. `TRELLIS_ROUNDS` sets how often each test repeats.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
-/// Promise P4: clients of the others see nothing but a pause.
+/// Checks P4: clients of the surviving nodes see no error, and keep their reservations and blocked reserves.
 #[test]
 fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
     let mut gaps = Vec::new();
@@ -24,7 +24,7 @@ fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
             .map(|node| cluster.address(*node))
             .collect();
 
-        // A hold and a wait, on different nodes, that must both live on.
+        // A reservation on one follower and a blocked reserve on the other must both survive the failover.
         let mut holder = Client::for_tube(survivors[0], &tube("held")).expect("a client");
         let reserved_job = holder.put("held", 0).expect("a put");
         assert_eq!(
@@ -66,11 +66,11 @@ fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
         );
     }
     let (_, longest) = print_summary("gap after kill -9 of the leader", &mut gaps);
-    // The goal is a second; a machine that also compiles gets more.
+    // The target is one second. The bound is looser because the machine may be busy with a build.
     assert!(longest < Duration::from_secs(5), "{gaps:?}");
 }
 
-/// Promise P1: a power cut of all nodes at once loses nothing that was acknowledged.
+/// Checks P1: no acknowledged job is lost when the processes of all nodes are killed at once.
 #[test]
 fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
     for round in 0..rounds(1) {
@@ -79,7 +79,7 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
             .map(|node| cluster.address(node))
             .collect();
 
-        // Jobs in every state that outlives its client.
+        // Prepare a deleted, a buried and a delayed job. These states do not depend on a connection.
         let states = tube("states");
         let mut client = Client::for_tube(addresses[0], &states).expect("a client");
         let mut put = |body: &str, delay| client.put(body, delay).expect("a put");
@@ -125,7 +125,7 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
         );
         assert_eq!(stats["total-jobs"], ready_count.to_string());
 
-        // Everything comes out once, in order, and nothing is missing.
+        // Each job is delivered once and in ID order, and no acknowledged job is missing.
         let mut last_id = JobId(0);
         let mut bodies = std::collections::BTreeSet::new();
         for _ in 0..ready_count {

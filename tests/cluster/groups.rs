@@ -1,4 +1,4 @@
-//! Several groups of nodes share their tubes.
+//! Sharding: several Raft groups divide the tubes between them and appear to clients as one server.
 
 use std::{
     io, thread,
@@ -13,13 +13,14 @@ use trellis_tests::{Client, Roles, wait_for};
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// How long a change of groups may take.
+/// The timeout of an admin request, which may have to wait for a routing change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a name")
 }
 
+/// Assigns the tubes that match `pattern` to `groups`, a comma-separated list. An empty list removes the rule.
 fn place(cluster: &Cluster, node: u16, pattern: &str, groups: &str) -> HttpResponse {
     try_place(cluster, node, pattern, groups).expect("a response")
 }
@@ -40,6 +41,7 @@ fn try_place(
     )
 }
 
+/// Connects to `node` and watches only `tubes`.
 fn watching_client(cluster: &Cluster, node: u16, tubes: &[&str]) -> Client {
     let mut client = Client::connect(cluster.address(node)).expect("a connection");
     for (count, name) in tubes.iter().enumerate() {
@@ -55,12 +57,12 @@ fn watching_client(cluster: &Cluster, node: u16, tubes: &[&str]) -> Client {
     client
 }
 
-/// Nodes 0 to 2 are group 0, nodes 3 to 5 group 1.
+/// Nodes 0 to 2 form group 0, and nodes 3 to 5 form group 1.
 #[test]
 fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
     let binary = trellis_binary().expect("a binary to test");
     let cluster = Cluster::start_groups(&binary, 2, 3).expect("the groups get ready");
-    // Any node takes the order.
+    // Any node accepts a placement, even one outside group 0.
     let placed = place(&cluster, 4, "tenant-a*", "1");
     assert_eq!(placed.status, 200, "{}", placed.body);
 
@@ -87,7 +89,7 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
     bodies.dedup();
     assert_eq!(bodies.len(), 12, "each job once: {bodies:?}");
 
-    // What has jobs stays where it is.
+    // A tube that has jobs cannot be reassigned.
     let mut producer =
         Client::for_tube(cluster.address(0), &tube("tenant-b.mail")).expect("a client");
     producer.put("stays", 0).expect("a put");
@@ -102,7 +104,7 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
         .expect_reply(&Request::Delete(job), &Reply::Deleted)
         .expect("deleted");
 
-    // A pattern can be taken back, unless its tubes would have to take jobs along.
+    // A rule can be removed, unless it does not exist or its tubes have jobs.
     for (pattern, groups, status) in [
         ("tenant-b*", "1", 200),
         ("tenant-b*", "", 200),
@@ -131,7 +133,7 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
 
     let mut two_group_worker = watching_client(&cluster, 1, &["tenant-a.mail", "tenant-b.mail"]);
 
-    // Group 1 loses its majority: whoever needs only the other notices nothing.
+    // Group 1 loses its majority. Clients can still put and reserve jobs in group 0.
     cluster.kill(3).expect("killed");
     cluster.kill(4).expect("killed");
     let mut longest = Duration::ZERO;
@@ -157,7 +159,7 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
     }
     println!("with the other group out of reach the longest put took {longest:?}");
     assert!(longest < Duration::from_secs(1), "{longest:?}");
-    // Who waits in vain for both is not told that there was nothing.
+    // A reserve that finds nothing in group 0 must not reply `TIMED_OUT`, because group 1 may have a job (design 17.5).
     let poll = Request::ReserveWithTimeout(trellis_types::Seconds(0));
     assert_eq!(
         two_group_worker.request(&poll).expect("a response"),
@@ -165,7 +167,7 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
     );
     let statistics = producer.statistics(&Request::Stats).expect("statistics");
     assert_eq!(statistics["trellis-silent-groups"], "1");
-    // Who begins to work now gets what there is.
+    // A worker that connects during the outage still gets the jobs of group 0.
     producer.put("late", 0).expect("a put");
     let mut late_worker = watching_client(&cluster, 0, &["tenant-a.mail", "tenant-b.mail"]);
     late_worker.reserve(5).expect("no error").expect("a job");
@@ -180,14 +182,14 @@ fn watching_clients(cluster: &Cluster) -> Vec<Client> {
         .collect()
 }
 
-/// Half-way a placing holds puts back, so whoever leads next brings it to its end.
+/// An unfinished placement blocks puts to its tubes, so the next leader must complete it or roll it back.
 #[test]
 fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
     let binary = trellis_binary().expect("a binary to test");
     let cluster = Cluster::start_groups(&binary, 2, 3).expect("the groups get ready");
     let group_0: Vec<_> = (0..3).map(|node| (node, cluster.address(node))).collect();
     let roles = Roles::discover_among(&group_0);
-    // The other group doesn't answer, so the placing takes a while.
+    // Freeze group 1, so that the placement is still in progress when the leader is killed.
     (3..6).for_each(|node| cluster.freeze(node).expect("frozen"));
     thread::scope(|scope| {
         let placement = scope.spawn(|| try_place(&cluster, roles.leader, "late*", "1"));
@@ -219,7 +221,7 @@ fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
     assert_eq!(producer.put("a", 0).expect("a put").group().0, 1);
 }
 
-/// The version of the routing table, and its rules as they are written.
+/// Returns the version of the routing table, and its rules as JSON.
 fn rules(cluster: &Cluster, node: u16) -> (u64, String) {
     let response = http_request(
         cluster.admin_address(node),

@@ -1,4 +1,5 @@
-//! Nodes of an earlier release and current ones in one cluster, under managed load.
+//! Runs nodes of an earlier release and of the current build in one cluster, under a checked workload that includes
+//! managed queues.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -17,7 +18,7 @@ use trellis_testkit::{
 };
 use trellis_tests::{Nodes, Release, wait_for};
 
-/// The fault number of a rolling upgrade.
+/// The number of a rolling upgrade in `docs/fault-report.md`.
 const UPGRADE: u32 = 44;
 
 fn output(command: &mut Command) -> String {
@@ -38,7 +39,8 @@ fn wait_for_scenarios(recording: &Recording, count: u32) {
     });
 }
 
-/// Samples the nodes until each has reported a digest of the same log index as its neighbor, and compares those.
+/// Asserts that nodes 0 and 1, and nodes 1 and 2, have equal digests. Each pair is polled until both report the same
+/// log index.
 fn assert_equal_digests(nodes: &Nodes) {
     for pair in [[0, 1], [1, 2]] {
         wait_for("digests of the same index", || {

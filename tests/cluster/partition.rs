@@ -1,11 +1,12 @@
-//! A node falls silent: it lives, and its packets go nowhere. Each node has a network of its own, so this needs root.
+//! Cuts the leader off from the network while its process keeps running. Each node has its own network namespace, so
+//! this requires root.
 
 use std::time::{Duration, Instant};
 
 use trellis_testkit::process::trellis_binary;
 use trellis_tests::{Load, NamespaceCluster, Roles, print_summary, rounds};
 
-/// Promise P4, for a machine that does not even close its connections.
+/// Checks P4 for a machine that fails without closing its connections.
 #[test]
 fn the_leader_is_partitioned_and_clients_of_other_nodes_only_see_a_pause() {
     let binary = trellis_binary().expect("the binary was built");
@@ -29,7 +30,7 @@ fn the_leader_is_partitioned_and_clients_of_other_nodes_only_see_a_pause() {
         network.partition(roles.leader as u8).expect("iptables");
         load.wait_for_puts(500);
         let new_roles = Roles::discover_among(&others);
-        // It is heard again, and must not disturb who leads now.
+        // When the partition heals, the old leader must not depose the new one.
         network.heal(roles.leader as u8).expect("iptables");
         load.wait_for_puts(500);
         let ledger = load.finish();
@@ -46,6 +47,6 @@ fn the_leader_is_partitioned_and_clients_of_other_nodes_only_see_a_pause() {
         assert_eq!(Roles::discover_among(&all).leader, new_roles.leader);
     }
     let (_, longest) = print_summary("gap after the leader fell silent", &mut gaps);
-    // The goal is a median of 2.5 s; a machine that also compiles gets more.
+    // The target is a median of 2.5 s. The bound is looser because the machine may be busy with a build.
     assert!(longest < Duration::from_secs(8), "{gaps:?}");
 }

@@ -1,4 +1,7 @@
-//! Plays every talk of `talks/` on every server, and holds the talks against docs/protocol.md.
+//! Runs the protocol scripts in `talks/` against beanstalkd and several Trellis topologies.
+//!
+//! It also checks that the scripts cover the edge cases of `docs/protocol.md`, and that `docs/COMPAT.md` lists the
+//! differences that they mark.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,17 +18,17 @@ use trellis_testkit::{
     script::{Difference, DifferenceKind, Script, parse, run_suite},
 };
 
-/// How long a change of groups may take.
+/// The timeout of an admin request, which may have to wait for a routing change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The edges of docs/protocol.md.
+/// The number of edge cases in `docs/protocol.md`.
 const EDGE_CASES: u32 = 147;
 
 fn tests_dir() -> &'static Path {
     Path::new(".")
 }
 
-/// All talks, or those whose title or file holds `TRELLIS_TALK`.
+/// Loads all scripts, or only those whose title or file name contains `TRELLIS_TALK` if that is set.
 fn load_scripts() -> Vec<Script> {
     let dir = tests_dir().join("talks");
     let mut files: Vec<PathBuf> = fs::read_dir(&dir)
@@ -54,8 +57,8 @@ fn load_scripts() -> Vec<Script> {
     scripts
 }
 
-/// How late an answer may be. Timers are exact to milliseconds on an idle machine; a busy one
-/// gets three seconds unless `TRELLIS_TALK_LATE_MS` says otherwise.
+/// How late a reply may be: `TRELLIS_TALK_LATE_MS`, or three seconds. Timers are accurate to milliseconds on an idle
+/// machine, but the default allows for a busy one.
 fn late_tolerance() -> Duration {
     let ms = env::var("TRELLIS_TALK_LATE_MS")
         .ok()
@@ -102,7 +105,8 @@ fn debians_beanstalkd_conforms() {
     assert_conforms(&Backend {
         name: "Debian's beanstalkd".into(),
         server_kind: ServerKind::Beanstalkd,
-        // One for each talk: busy clients disturb the timers of others in a 1.12.
+        // Without addresses, each script gets its own server. In beanstalkd 1.12, busy clients disturb the timers of
+        // other clients.
         addresses: Vec::new(),
         start_server: Some(Box::new(start_beanstalkd)),
         late_tolerance: late_tolerance(),
@@ -122,7 +126,8 @@ fn one_node_conforms() {
     });
 }
 
-/// Clients notice nothing of what lies between: the same bytes, half-closed connections and pipelines included.
+/// The scripts reach the node through a TLS proxy and must see the same bytes, including with half-closed connections
+/// and pipelining.
 #[test]
 fn one_node_conforms_over_tls() {
     let binary = trellis_binary().expect("a binary to test");
@@ -188,7 +193,8 @@ fn a_cluster_conforms_with_clients_on_different_nodes() {
     });
 }
 
-/// Two groups of one node each, with these tubes placed, and each person at another node.
+/// Runs the scripts on two single-node groups with these routing rules. The clients of a script are spread over both
+/// nodes.
 fn assert_two_groups_conform(name: &str, rules: &[(&str, &str)]) {
     let binary = trellis_binary().expect("a binary to test");
     let cluster = Cluster::start_groups(&binary, 2, 1).expect("the groups get ready");
@@ -218,7 +224,7 @@ fn a_sharded_cluster_conforms_with_all_tubes_in_the_second_group() {
     assert_two_groups_conform("two groups, all tubes in the second", &[("*", "1")]);
 }
 
-/// The tubes of one talk are in both.
+/// The rules distribute the tubes by a hash of their names, so both groups get some.
 #[test]
 fn a_sharded_cluster_conforms_with_tubes_spread_over_both_groups() {
     let tubes: BTreeSet<String> = load_scripts()
@@ -231,7 +237,7 @@ fn a_sharded_cluster_conforms_with_tubes_spread_over_both_groups() {
     assert_two_groups_conform("two groups, every second tube in the second", &rules);
 }
 
-/// Each edge is told by a talk, or `talks/exempt.txt` says why not and where it is tested.
+/// An exemption in `talks/exempt.txt` gives the reason why an edge case has no script.
 #[test]
 fn every_edge_case_has_a_script_or_an_exemption() {
     let covered: BTreeSet<u32> = load_scripts()
@@ -261,8 +267,8 @@ fn every_edge_case_has_a_script_or_an_exemption() {
     assert!(both.is_empty(), "both covered and exempt: {both:?}");
 }
 
-/// Prints every difference that the talks mark, and checks that `docs/COMPAT.md` gives each with
-/// the same reason.
+/// Prints every difference from beanstalkd that the scripts mark, and checks that `docs/COMPAT.md` lists each with the
+/// same reason.
 #[test]
 fn compat_lists_every_difference_with_its_reason() {
     let scripts = load_scripts();

@@ -16,7 +16,7 @@ use trellis_tests::{Nodes, wait_for};
 
 const PUT: &str = "put 0 0 60 1\r\nx\r\nquit\r\n";
 
-/// Sends `request` and returns all that arrives until the connection is closed.
+/// Sends `request` and returns everything that arrives until the connection closes.
 fn exchange(address: SocketAddr, request: &str) -> String {
     let mut stream = wait_for("listener", || TcpStream::connect(address));
     let timeout = Some(Duration::from_secs(30));

@@ -1,4 +1,4 @@
-//! Jobs fill small disks and small memories. Needs root.
+//! Fills nodes that have small disks or little memory with jobs. These tests require root.
 
 use std::{fs, io};
 
@@ -10,15 +10,11 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 const MIB: usize = 1024 * 1024;
 
-/// Jobs of one batch of puts.
+/// The number of puts that [`put_batch`] pipelines.
 const BATCH_JOBS: usize = 250;
 
-/// Puts a batch of jobs through node `node`, of `size` bytes each that no compression makes smaller. Returns
-/// those that were taken.
-///
-/// # Errors
-///
-/// The node hung up.
+/// Puts a batch of jobs through `node`, each with `size` incompressible bytes. Returns the IDs of the accepted jobs, or
+/// an error if the connection fails.
 fn put_batch(machines: &SmallMachines, node: usize, size: usize) -> io::Result<Vec<JobId>> {
     let puts = (0..BATCH_JOBS).map(|_| {
         let mut body = vec![0; size];
@@ -39,7 +35,7 @@ fn put_batch(machines: &SmallMachines, node: usize, size: usize) -> io::Result<V
     Ok(accepted.collect())
 }
 
-/// All answers, of which the node has to write the first before it has read the last question.
+/// Sends all requests on a new connection, and only then reads their replies.
 fn pipeline(
     machines: &SmallMachines,
     node: usize,
@@ -52,12 +48,14 @@ fn pipeline(
     requests.iter().map(|_| client.receive()).collect()
 }
 
-/// Puts jobs through all nodes until one is refused; at most about `most`. Returns their ids.
+/// Puts batches through the nodes in turn until a job is refused, and returns the IDs of the accepted jobs. Panics if
+/// it reaches `jobs_max` jobs without a refusal.
 fn fill_until_refused(machines: &mut SmallMachines, size: usize, jobs_max: usize) -> Vec<JobId> {
     let mut jobs = Vec::new();
     for node in (0..3).cycle() {
         assert_all_running(machines);
-        // So small disks don't fill quite alike: one may be left out until another is short, too.
+        // The disks do not fill at quite the same rate. A node may be excluded, and serve no clients, until a second
+        // disk is low too.
         let Ok(accepted) = put_batch(machines, node, size) else {
             continue;
         };
@@ -75,11 +73,11 @@ fn fill_until_refused(machines: &mut SmallMachines, size: usize, jobs_max: usize
     jobs
 }
 
-/// Puts jobs of 16 KiB until their bodies have this size.
+/// Puts jobs of 16 KiB until their bodies total at least `bytes`.
 fn fill_to(machines: &SmallMachines, bytes: usize) -> Vec<JobId> {
     let mut jobs = Vec::new();
     while jobs.len() * 16 * 1024 < bytes {
-        // Puts are refused while the log takes the room, until the next snapshot.
+        // Puts may be refused while the log occupies the free space, until the next snapshot lets it be purged.
         jobs.extend(wait_for("room for more jobs", || {
             match put_batch(machines, 0, 16 * 1024) {
                 Ok(accepted) if !accepted.is_empty() => Ok(accepted),
@@ -104,14 +102,14 @@ fn delete(machines: &SmallMachines, node: usize, jobs: &[JobId]) {
     }
 }
 
-/// No node has ended by itself.
+/// Asserts that no node has exited.
 fn assert_all_running(machines: &mut SmallMachines) {
     for node in &mut machines.nodes.nodes {
         assert!(node.is_alive(), "{}", node.log_tail(20));
     }
 }
 
-/// Kills all nodes, starts them again, deletes the jobs, and puts again.
+/// Kills and restarts all nodes, deletes the jobs, and waits until puts are accepted again.
 fn restart_and_empty(machines: &mut SmallMachines, jobs: &[JobId]) {
     for node in 0..3 {
         machines.nodes.kill(node);
@@ -140,7 +138,7 @@ fn history_is_deleted_to_make_space_for_jobs() {
     api.expect_ok("PUT", "/queues/default", json!({"history_s": 3_600}));
     let history =
         || api.expect_ok("GET", "/queues/default/search?id=1", Value::Null)["history"].take();
-    // More than the disks could keep, and no put is refused.
+    // Write more history than the disks can hold. No put may be refused.
     for _ in 0..80 {
         let jobs = put_batch(&machines, 0, 16 * 1024).expect("a node");
         assert_eq!(jobs.len(), BATCH_JOBS, "{}", history());
@@ -159,7 +157,8 @@ fn history_is_deleted_to_make_space_for_jobs() {
     restart_and_empty(&mut machines, &jobs);
 }
 
-/// Its disk has no room for a snapshot next to its state, so the leader must keep the entries that it lacks.
+/// The node's disk has no space for a snapshot in addition to its state, so the leader must keep the log entries that
+/// the node lacks.
 #[test]
 fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     let binary = trellis_binary().expect("the binary was built");
@@ -167,7 +166,7 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     let jobs = fill_to(&machines, 136 * MIB);
     let leader = machines.nodes.leader();
     let stopped_node = (leader + 1) % 3;
-    // A node responds after it has applied the command, and so everything before it.
+    // A node replies after it has applied the command, so this ensures that it has applied all the puts.
     delete(&machines, stopped_node, &jobs[..1]);
     machines.nodes.kill(stopped_node);
     delete(&machines, leader, &jobs[1..2]);
@@ -185,7 +184,8 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
             .ok_or(log)
     });
 
-    // A shortage makes the leader take snapshots and purge its log. It purges behind one before it takes the next.
+    // Low disk space makes the leader take snapshots and purge its log. It purges after one snapshot before it takes
+    // the next, so wait for two.
     let disk = machines.nodes.data_dir(leader);
     let mut fillers = Vec::new();
     let mut covered_index = missing_index - 1;
@@ -241,7 +241,7 @@ fn one_low_disk_does_not_stop_the_other_nodes() {
     });
 }
 
-/// Between two snapshots, the log alone can take a nearly full disk below its mark.
+/// Between two snapshots, the log alone can push a nearly full disk below the low-space threshold.
 #[test]
 fn a_brief_shortage_of_disk_space_disconnects_no_client() {
     let binary = trellis_binary().expect("the binary was built");
@@ -275,7 +275,8 @@ fn a_brief_shortage_of_disk_space_disconnects_no_client() {
     }
 }
 
-/// It takes nothing in while it is left out, and so does not hear that the jobs on its disk are gone.
+/// An excluded node accepts no log entries, so it does not learn in the normal way that the jobs on its disk have been
+/// deleted.
 #[test]
 fn the_smallest_disk_rejoins_after_its_jobs_are_deleted() {
     let binary = trellis_binary().expect("the binary was built");

@@ -1,4 +1,5 @@
-//! Workers finish their jobs although their node stops or dies.
+//! Workers finish their jobs although their node stops or crashes. After reconnecting to another node, a worker *takes
+//! over* its reservation (design 7.10).
 
 use std::net::SocketAddr;
 
@@ -12,7 +13,7 @@ fn connect(address: SocketAddr) -> Client {
     Client::connect(address).expect("a connection")
 }
 
-/// A worker of this node that has reserved a job.
+/// Connects a worker to `node`, which puts a job and reserves it.
 fn busy_worker(nodes: &Nodes, node: usize) -> (Client, JobId) {
     let mut worker = connect(nodes.address(node));
     let job = worker.put("work", 0).expect("a job");
@@ -72,7 +73,7 @@ fn a_dead_node_gets_no_more_jobs_and_its_counters_are_kept() {
         (waiting == "1").then_some(()).ok_or(waiting)
     });
     nodes.kill(victim);
-    // The leader has seen the end of the node's stream by the time it answers this.
+    // By the time the leader replies to this, it has noticed that the dead node's forward stream has closed.
     assert_eq!(statistic(&mut client, &Request::Stats, "cmd-put"), "1");
     let job = client.put("work", 0).expect("a job");
     assert_eq!(

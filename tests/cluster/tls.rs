@@ -1,4 +1,4 @@
-//! Nodes that speak TLS with each other, on the way there and when somebody can't.
+//! TLS between nodes and on the API port: enabling it on a running cluster, and rejecting untrusted peers.
 
 use std::{fs, net::SocketAddr, path::PathBuf, process::Command, time::Duration};
 
@@ -10,7 +10,7 @@ use trellis_testkit::{
 use trellis_tests::{Client, Load, Nodes, rounds, wait_for};
 use trellis_types::TubeName;
 
-/// A job that is put on one node is done on another.
+/// Puts a job through node `from` and reserves it through node `to`. `name` is both its tube and its body.
 fn assert_job_crosses_nodes(nodes: &Nodes, from: usize, to: usize, name: &str) {
     let tube = TubeName::parse(name.as_bytes()).expect("a name");
     let client = |node| Client::for_tube(nodes.address(node), &tube).expect("a client");
@@ -19,7 +19,7 @@ fn assert_job_crosses_nodes(nodes: &Nodes, from: usize, to: usize, name: &str) {
     assert_eq!(reserved, Some((put, name.to_owned())));
 }
 
-/// Certificates of one CA for three nodes on loopback.
+/// A CA, and a certificate for 127.0.0.1 for each of three nodes.
 struct Certificates {
     authority: CertificateAuthority,
     dir: TempDir,
@@ -42,7 +42,7 @@ impl Certificates {
         self.dir.path().join(node.to_string())
     }
 
-    /// How the node is started next time.
+    /// Sets the node's `peer_tls` mode and certificate directory for its next start.
     fn configure(&self, nodes: &mut Nodes, node: usize, mode: &str) {
         let dir = self.node_dir(node).display().to_string();
         nodes.launch(node).variables = vec![
@@ -52,7 +52,8 @@ impl Certificates {
     }
 }
 
-/// A cluster that runs is switched over node by node; `TRELLIS_ROUNDS=2` goes back, too.
+/// Restarts the nodes one at a time, first with `peer_tls` set to `both` and then to `required`. With
+/// `TRELLIS_ROUNDS=2` it also switches back.
 #[test]
 fn a_cluster_switches_to_tls_under_load() {
     let certificates = Certificates::new();
@@ -97,7 +98,7 @@ fn a_cluster_switches_to_tls_under_load() {
     }
 }
 
-/// With the certificate of the admin port, for programs and for `trellis queues`.
+/// The API uses the certificate in `tls_dir`. `trellis queues` works over HTTPS, and plain HTTP is refused.
 #[test]
 fn the_api_accepts_only_tls_when_it_is_required() {
     let certificates = Certificates::new();
@@ -131,7 +132,8 @@ fn the_api_accepts_only_tls_when_it_is_required() {
     );
 }
 
-/// One without a certificate, and one that a stranger issued; the others go on, and say why.
+/// Node 2 restarts without TLS, and then with a certificate from another CA. The other nodes keep serving and log why
+/// they reject it.
 #[test]
 fn a_peer_without_a_trusted_certificate_is_rejected() {
     let certificates = Certificates::new();

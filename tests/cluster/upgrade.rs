@@ -1,4 +1,4 @@
-//! Nodes of an earlier release beside today's, and the folders that it wrote.
+//! Rolling upgrades from earlier releases, and a data directory that the first release wrote.
 
 use std::{net::SocketAddr, path::Path, process::Command, time::Duration};
 
@@ -12,7 +12,8 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
-/// Replaces the program of one node while clients of the others are at work: they see a pause at most.
+/// Restarts one node with another binary, while clients of the other nodes run a load. They must see no error, and each
+/// job once.
 fn replace_binary(nodes: &mut Nodes, node: usize, program: &Path) {
     let others = (0..3).filter(|other| *other != node);
     let others: Vec<_> = others.map(|other| nodes.address(other)).collect();
@@ -34,7 +35,7 @@ fn levels(nodes: &Nodes) -> Vec<Option<u64>> {
     (0..3).map(level).collect()
 }
 
-/// Jobs that are told apart by their state.
+/// One job in each of three states.
 struct SampleJobs {
     ready: JobId,
     delayed: JobId,
@@ -81,7 +82,7 @@ impl SampleJobs {
     }
 }
 
-/// There are queues only when all nodes know them: the HTTP API says who does not.
+/// Asserts that creating a queue is refused, and that the error names a node whose binary lacks managed queues.
 fn assert_queues_unavailable(api: SocketAddr) {
     let timeout = Duration::from_secs(60);
     let refused = http_request(api, "PUT", "/v1/queues/q", "{}", timeout).expect("a response");
@@ -116,7 +117,7 @@ fn check_upgrade_from(release: Release) {
     let api = SocketAddr::from((clients.ip(), clients.port() + 3));
     let setting = ("TRELLIS_API_LISTEN".to_owned(), api.to_string());
     for program in [&new, &old, &new] {
-        // The first release has no such setting.
+        // Only the current binary gets this setting, because the first release does not have it.
         let settings = [setting.clone()].into_iter().filter(|_| program == &new);
         nodes.launch(0).variables = settings.collect();
         for node in 0..3 {
@@ -154,7 +155,7 @@ fn check_upgrade_from(release: Release) {
     sample_jobs.assert_unchanged(nodes.address(2));
     nodes.put_and_reserve(0, 1, "at the new level");
 
-    // The older program says so, and leaves the folder as it is.
+    // At the new feature level, the old binary refuses to start and leaves the data directory usable.
     assert!(nodes.stop(2).success());
     nodes.launch(2).binary = old;
     nodes.start_node(2);
@@ -165,7 +166,7 @@ fn check_upgrade_from(release: Release) {
     sample_jobs.assert_unchanged(nodes.address(2));
 }
 
-/// `folders/write.sh` says how it came to be: jobs in every state, some of them in a snapshot and some in the log alone.
+/// `folders/write.sh` created the directory. It has jobs in every state, some in a snapshot and some only in the log.
 #[test]
 fn a_data_directory_of_the_first_release_opens_intact() {
     let program = trellis_binary().expect("the binary was built");
@@ -202,7 +203,7 @@ fn a_data_directory_of_the_first_release_opens_intact() {
         None,
         "the third was deleted"
     );
-    // Its worker died with the node.
+    // This job was reserved when the node was killed, so it becomes ready again.
     let mut worker = Client::for_tube(nodes.address(0), &tube("held")).expect("a client");
     assert_eq!(
         worker.reserve(20).expect("a reserve"),

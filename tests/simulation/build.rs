@@ -1,4 +1,5 @@
-//! Links `chance/chance.c` into the binary, and into nothing else.
+//! Compiles `chance/chance.c`, which makes the system's randomness and clocks deterministic, and links it only into the
+//! `trellis-sim` binary.
 
 fn main() {
     println!("cargo:rerun-if-changed=chance/chance.c");
@@ -9,6 +10,6 @@ fn main() {
     {
         println!("cargo:rustc-link-arg-bins={}", object.display());
     }
-    // rand looks it up at run time.
+    // `rand` looks this symbol up at run time, so the binary must export it.
     println!("cargo:rustc-link-arg-bins=-Wl,--export-dynamic-symbol=getrandom");
 }

@@ -1,3 +1,5 @@
+//! A blocking beanstalkd client for tests.
+
 use std::{
     collections::BTreeMap,
     io::{self, Read, Write},
@@ -14,10 +16,10 @@ use trellis_wire::beanstalk::{
 
 use crate::roles::parse_yaml_pairs;
 
-/// Longer than anything that a client is asked to sit out.
+/// Longer than any wait that a test expects of a client.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A client that asks one thing at a time and waits for the answer.
+/// A blocking client of the beanstalkd protocol.
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
@@ -25,11 +27,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects.
-    ///
-    /// # Errors
-    ///
-    /// As the socket has it.
+    /// Connects to `address`, with a timeout of five seconds.
     pub fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
         stream.set_nodelay(true)?;
@@ -38,11 +36,7 @@ impl Client {
         Ok(Self { stream, decoder })
     }
 
-    /// A client that puts into `tube` and reserves only from there.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::connect`], or the server answers something unexpected.
+    /// Connects a client that uses `tube` and watches only that tube. `tube` must not be `default`.
     pub fn for_tube(address: SocketAddr, tube: &TubeName) -> io::Result<Self> {
         let mut client = Self::connect(address)?;
         let default = TubeName::parse(b"default").map_err(io::Error::other)?;
@@ -60,31 +54,19 @@ impl Client {
     }
 
     /// Sends one request and waits for its reply.
-    ///
-    /// # Errors
-    ///
-    /// As the socket has it, or no reply of the protocol.
     pub fn request(&mut self, request: &Request) -> io::Result<Reply> {
         self.send(request)?;
         self.receive()
     }
 
-    /// Sends one request.
-    ///
-    /// # Errors
-    ///
-    /// As the socket has it.
+    /// Sends one request without waiting for its reply.
     pub fn send(&mut self, request: &Request) -> io::Result<()> {
         let mut bytes = BytesMut::new();
         encode_request(request, &mut bytes);
         self.stream.write_all(&bytes)
     }
 
-    /// Waits for the reply to the oldest request that has none yet.
-    ///
-    /// # Errors
-    ///
-    /// As the socket has it, or no reply of the protocol.
+    /// Waits for the reply to the oldest outstanding request.
     pub fn receive(&mut self) -> io::Result<Reply> {
         let mut bytes = [0; 4096];
         loop {
@@ -98,11 +80,8 @@ impl Client {
         }
     }
 
-    /// True if a reply came within `time`; [`Self::hear`] then returns it.
-    ///
-    /// # Errors
-    ///
-    /// As the socket has it, or it was closed.
+    /// Returns whether any bytes arrive on the socket within `timeout`, and leaves them for [`Self::receive`]. Fails if
+    /// the server closes the connection.
     pub fn reply_arrives_within(&mut self, timeout: Duration) -> io::Result<bool> {
         self.stream.set_read_timeout(Some(timeout))?;
         let mut byte = [0];
@@ -123,11 +102,7 @@ impl Client {
         }
     }
 
-    /// Puts a job with an hour to run and waits for its id.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::ask`], or any other answer.
+    /// Puts a job with a TTR of one hour and returns its ID. Any reply but `INSERTED` is an error.
     pub fn put(&mut self, body: &str, delay: u32) -> io::Result<JobId> {
         let request = Request::Put {
             priority: Priority(1024),
@@ -141,11 +116,8 @@ impl Client {
         }
     }
 
-    /// Reserves a job and waits at most `seconds` for one.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::ask`], or any other answer.
+    /// Sends `reserve-with-timeout`, and returns the job's ID and body, or `None` for `TIMED_OUT`. Any other reply is
+    /// an error.
     pub fn reserve(&mut self, seconds: u32) -> io::Result<Option<(JobId, String)>> {
         let request = Request::ReserveWithTimeout(Seconds(seconds));
         match self.request(&request)? {
@@ -155,11 +127,7 @@ impl Client {
         }
     }
 
-    /// Asks for something whose only good answer is `wanted`.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::ask`], or any other answer.
+    /// Sends a request, and fails unless the reply equals `expected`.
     pub fn expect_reply(&mut self, request: &Request, expected: &Reply) -> io::Result<()> {
         let reply = self.request(request)?;
         if reply == *expected {
@@ -169,11 +137,7 @@ impl Client {
         }
     }
 
-    /// The statistics that `request` asks for.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::ask`], or any other answer.
+    /// Sends `stats`, `stats-job` or `stats-tube`, and returns the keys and values of the reply.
     pub fn statistics(&mut self, request: &Request) -> io::Result<BTreeMap<String, String>> {
         match self.request(request)? {
             Reply::Ok(yaml) => Ok(parse_yaml_pairs(&text(&yaml))),

@@ -1,4 +1,5 @@
-//! What the tests of whole clusters share: who leads, clients under load, and the ledger of what they were told.
+//! Support code for the process tests: clusters of real nodes, blocking clients, a load generator and a webhook
+//! receiver.
 
 mod client;
 mod load;
@@ -19,7 +20,7 @@ pub use roles::{Roles, stats, wait_for};
 pub use small_machines::SmallMachines;
 pub use trellis_testkit::admin::{get, status};
 
-/// How many times a story is told: `TRELLIS_ROUNDS`, or `few` for every commit.
+/// Returns how many rounds a repeated test runs: `TRELLIS_ROUNDS` if it is set to a number, otherwise `default`.
 pub fn rounds(default: usize) -> usize {
     let configured = std::env::var("TRELLIS_ROUNDS").ok();
     configured
@@ -27,7 +28,7 @@ pub fn rounds(default: usize) -> usize {
         .unwrap_or(default)
 }
 
-/// Sorts, prints the median and the longest, and returns both.
+/// Sorts `times`, then prints and returns their median and maximum.
 pub fn print_summary(
     label: &str,
     times: &mut [std::time::Duration],

@@ -1,3 +1,8 @@
+//! Background load for process tests: producers and workers that record their results in a [`Ledger`].
+//!
+//! Each put has a unique body, so the ledger can show afterwards whether a job was lost or delivered twice. A client
+//! does not reconnect; it stops at its first error.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -15,23 +20,23 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::Client;
 
-/// What clients did and what they were told. A put without an answer is *unknown*: it may be there or not, once.
+/// The results that the clients of a [`Load`] observed.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// Body → id of every put that was answered `INSERTED`.
+    /// The job ID of each put that got `INSERTED`, by body.
     pub acknowledged: BTreeMap<String, JobId>,
-    /// Bodies of puts whose answer never came, or was an error.
+    /// The bodies of the puts that got no reply, or an error. Such a job may be delivered once or not at all.
     pub unknown: BTreeSet<String>,
-    /// Body → how often a worker got it.
+    /// How many times each body was delivered to a worker.
     pub delivered: BTreeMap<String, u32>,
-    /// Anything that went wrong, in the client's words.
+    /// The error messages of all clients.
     pub errors: Vec<String>,
-    /// When each put was acknowledged, in order of time.
+    /// When each put was acknowledged. [`Load::finish`] sorts the list.
     pub acknowledged_at: Vec<Instant>,
 }
 
 impl Ledger {
-    /// The longest time without any acknowledged put between `from` and the end.
+    /// Returns the longest interval without an acknowledged put between `start` and the last acknowledgement.
     pub fn longest_gap_since(&self, start: Instant) -> Duration {
         let mut last = start;
         let mut gap = Duration::ZERO;
@@ -42,11 +47,8 @@ impl Ledger {
         gap
     }
 
-    /// Everything acknowledged was delivered, nothing twice, and nothing that nobody put.
-    ///
-    /// # Panics
-    ///
-    /// It is not so; it names up to ten bodies.
+    /// Asserts that each acknowledged job was delivered, that no job was delivered twice, and that each delivered job
+    /// was put. A failure lists up to ten bodies.
     pub fn assert_each_delivered_once(&self) {
         let is_delivered = |body: &&String| self.delivered.contains_key(*body);
         let lost: Vec<_> = self
@@ -83,11 +85,7 @@ impl Ledger {
         );
     }
 
-    /// No client met an error.
-    ///
-    /// # Panics
-    ///
-    /// One did.
+    /// Asserts that no client had an error.
     pub fn assert_no_error(&self) {
         let count = self.errors.len();
         let first: Vec<_> = self.errors.iter().take(10).collect();
@@ -98,7 +96,7 @@ impl Ledger {
     }
 }
 
-/// Producers and workers on some addresses, until they are told to stop.
+/// Producer and worker threads that run until [`Self::finish`] is called.
 #[derive(Debug)]
 pub struct Load {
     ledger: Arc<Mutex<Ledger>>,
@@ -110,11 +108,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `producers` and `workers` on each of `addresses`. It returns when all are connected.
-    ///
-    /// # Errors
-    ///
-    /// One can't connect.
+    /// Starts `producers` producers and `workers` workers for each of `addresses`. Returns when all of them are
+    /// connected.
     pub fn start(
         addresses: &[SocketAddr],
         tube: &str,
@@ -149,16 +144,12 @@ impl Load {
         Ok(load)
     }
 
-    /// What was told so far.
+    /// Locks the ledger and returns the results so far.
     pub fn ledger(&self) -> MutexGuard<'_, Ledger> {
         lock(&self.ledger)
     }
 
-    /// Waits until `count` more puts than now are acknowledged.
-    ///
-    /// # Panics
-    ///
-    /// It takes longer than 30 s; it shows the errors.
+    /// Waits until `count` more puts are acknowledged. Panics with the clients' errors after 30 s.
     pub fn wait_for_puts(&self, count: usize) {
         let target = self.ledger().acknowledged.len() + count;
         let deadline = Instant::now() + Duration::from_secs(30);
@@ -178,8 +169,8 @@ impl Load {
         }
     }
 
-    /// Stops the producers, lets the workers empty the tube, and hands out the ledger. A worker that saw an error has
-    /// stopped already.
+    /// Stops the producers, lets the workers empty the tube, and returns the ledger. A worker that had an error has
+    /// already stopped.
     pub fn finish(self) -> Ledger {
         self.stop_putting.store(true, Ordering::Relaxed);
         for producer in self.producers {
@@ -195,7 +186,7 @@ impl Load {
     }
 }
 
-/// A test that panicked with the ledger in hand does not make the others' words wrong.
+/// Ignores poisoning, because the records stay valid when a test panics while it holds the lock.
 fn lock(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
     ledger.lock().unwrap_or_else(PoisonError::into_inner)
 }

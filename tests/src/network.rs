@@ -1,3 +1,5 @@
+//! A cluster in network namespaces, for tests of network partitions.
+
 use std::{
     io,
     net::SocketAddr,
@@ -12,39 +14,33 @@ use trellis_testkit::{
     process::{LaunchConfig, NodeProcess},
 };
 
-/// How long a cluster may take to form.
+/// How long each node may take to accept clients.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster whose nodes have a network each, so that one can fall silent: its process lives and its packets go
-/// nowhere. Needs root. All of it is gone when dropped.
+/// A cluster with one network namespace per node, so that a node can be partitioned while its process keeps running.
+/// Requires root. Dropping it removes the processes, namespaces and data.
 pub struct NamespaceCluster {
-    // Before the places that they live in.
+    // Declared first, so that the processes are killed before their namespaces are removed.
     nodes: Vec<NodeProcess>,
+    /// The installed packet filters, each with its node.
     partitions: Mutex<Vec<(u8, Filter)>>,
     bridge: Bridge,
     _dir: TempDir,
 }
 
 impl NamespaceCluster {
-    /// True if this process may make networks.
+    /// Whether this process may create network namespaces.
     pub fn is_supported() -> bool {
         Bridge::is_supported()
     }
 
-    /// Starts `nodes` nodes and waits until each serves.
-    ///
-    /// # Errors
-    ///
-    /// A network can't be made, or a node does not serve in time; its own words are included.
+    /// Starts `nodes` nodes and waits until each accepts clients. If one does not, the error includes the end of its
+    /// log.
     pub fn start(binary: &Path, nodes: u8) -> io::Result<Self> {
         Self::start_with(binary, nodes, |_| Vec::new())
     }
 
-    /// As [`Self::start`], with variables for each node.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::start`].
+    /// Like [`Self::start`], with environment variables for each node.
     pub fn start_with(
         binary: &Path,
         nodes: u8,
@@ -82,16 +78,12 @@ impl NamespaceCluster {
         })
     }
 
-    /// Where clients connect to node `node`.
+    /// Returns the node's beanstalkd address.
     pub fn address(&self, node: u8) -> SocketAddr {
         self.nodes[usize::from(node)].launch.clients
     }
 
-    /// From now on nothing reaches the node and nothing leaves it; nobody is told.
-    ///
-    /// # Errors
-    ///
-    /// iptables can't do it.
+    /// Drops all packets to and from the node, except on its loopback interface. Neither side gets a connection reset.
     pub fn partition(&self, node: u8) -> io::Result<()> {
         for (hook, direction) in [(Hook::Output, "-o"), (Hook::Input, "-i")] {
             let rule = ["!", direction, "lo", "-j", "DROP"]
@@ -103,11 +95,7 @@ impl NamespaceCluster {
         Ok(())
     }
 
-    /// The node is heard and hears again.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::silence`].
+    /// Ends the node's partition.
     pub fn heal(&self, node: u8) -> io::Result<()> {
         let filters = self
             .partitions()

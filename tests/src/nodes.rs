@@ -1,3 +1,5 @@
+//! A cluster on loopback whose nodes are configured, started and stopped individually.
+
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
@@ -13,25 +15,22 @@ use trellis_types::TubeName;
 
 use crate::{Client, status, wait_for};
 
-/// Nodes of one cluster that are started one by one, each as it is told.
+/// The `trellis serve` processes of one cluster, each with its own configuration.
 ///
-/// [`trellis_testkit::process::Cluster`] is for tests to which all nodes are alike.
+/// Use [`trellis_testkit::process::Cluster`] if all nodes have the same configuration.
 #[derive(Debug)]
 pub struct Nodes {
-    /// Each node, with what it is started with.
+    /// The nodes, whether they are running or not.
     pub nodes: Vec<NodeProcess>,
-    /// Whether each node's configuration names all of them; else only its flags do.
+    /// Whether [`Self::start_node`] passes all nodes in `--initial-members`. If false, the test supplies the members
+    /// through flags or variables.
     pub list_initial_members: bool,
-    // Behind those who use it.
+    // Declared last, so that the directory is removed after the processes are killed.
     _dir: TempDir,
 }
 
 impl Nodes {
-    /// A cluster of `count` nodes (at most 3) that all serve.
-    ///
-    /// # Panics
-    ///
-    /// They don't get ready within 30 s.
+    /// Starts `count` nodes (at most 3) and waits until they are ready. Panics after 30 s.
     pub fn start(count: u16) -> Self {
         let binary = trellis_binary().expect("the binary was built");
         let mut nodes = Self::prepare(count, &binary);
@@ -39,11 +38,7 @@ impl Nodes {
         nodes
     }
 
-    /// As [`Self::start`], and nothing runs yet.
-    ///
-    /// # Panics
-    ///
-    /// There is no free port, or no room for a folder.
+    /// Assigns ports and data directories to `count` nodes (at most 3), without starting them.
     pub fn prepare(count: u16, program: &Path) -> Self {
         let base = free_base_port().expect("ports");
         let dir = temporary_dir().expect("a temporary directory");
@@ -66,12 +61,8 @@ impl Nodes {
         }
     }
 
-    /// As many nodes with copies of these data folders, as they are now, at ports of their own. They are
-    /// told of each other, and none runs.
-    ///
-    /// # Panics
-    ///
-    /// The folders can't be copied.
+    /// Prepares a second set of nodes with copies of the current data directories, on different ports. None of them is
+    /// started.
     pub fn copy(&self) -> Self {
         let copies = Self::prepare(self.nodes.len() as u16, &self.nodes[0].launch.binary);
         for (from, to) in self.nodes.iter().zip(&copies.nodes) {
@@ -82,16 +73,12 @@ impl Nodes {
         copies
     }
 
-    /// What the node is started with, next time.
+    /// Returns the configuration for the node's next start.
     pub fn launch(&mut self, node: usize) -> &mut LaunchConfig {
         &mut self.nodes[node].launch
     }
 
-    /// Starts all nodes and waits until they serve.
-    ///
-    /// # Panics
-    ///
-    /// They don't get ready within 30 s.
+    /// Starts all nodes and waits until they are ready. Panics after 30 s.
     pub fn start_all(&mut self) {
         for node in 0..self.nodes.len() {
             self.start_node(node);
@@ -99,11 +86,8 @@ impl Nodes {
         self.wait_until_ready();
     }
 
-    /// Starts the node; it knows of all peers where they are said to be now.
-    ///
-    /// # Panics
-    ///
-    /// The program can't be run.
+    /// Starts one node without waiting for it. Its initial members are the current [`Self::members`], unless
+    /// `list_initial_members` is false.
     pub fn start_node(&mut self, node: usize) {
         let members = match self.list_initial_members {
             true => self.members(),
@@ -113,7 +97,7 @@ impl Nodes {
         self.nodes[node].start().expect("the node starts");
     }
 
-    /// All of them with their peer addresses, as `initial_members` has them.
+    /// Returns `NAME=HOST:PORT` for each node, the format of `--initial-members`.
     pub fn members(&self) -> Vec<String> {
         let launches = self.nodes.iter().map(|node| &node.launch);
         launches
@@ -121,81 +105,61 @@ impl Nodes {
             .collect()
     }
 
-    /// kill -9.
-    ///
-    /// # Panics
-    ///
-    /// It does not run.
+    /// Sends SIGKILL and waits for the process to exit. Panics if the node is not running.
     pub fn kill(&mut self, node: usize) {
         self.nodes[node].kill().expect("the node was running");
     }
 
-    /// Sends a signal to the node.
-    ///
-    /// # Panics
-    ///
-    /// It does not run.
+    /// Sends a signal to the node. Panics if it is not running.
     pub fn signal(&self, node: usize, signal: rustix::process::Signal) {
         self.nodes[node].signal(signal).expect("a running node");
     }
 
-    /// Tells the node to stop in good order and waits until it has.
-    ///
-    /// # Panics
-    ///
-    /// It is not running, or does not stop within 30 s.
+    /// Sends SIGTERM and waits for the process to exit. Panics if the node is not running, or after 30 s.
     pub fn stop(&mut self, node: usize) -> ExitStatus {
         self.signal(node, rustix::process::Signal::TERM);
         self.wait_for_exit(node)
     }
 
-    /// Waits until the node has ended by itself.
-    ///
-    /// # Panics
-    ///
-    /// It was not started, or does not end within 30 s.
+    /// Waits for the node's process to exit. Panics if it was never started, or after 30 s.
     pub fn wait_for_exit(&mut self, node: usize) -> ExitStatus {
         let status = self.nodes[node].wait_for_exit(std::time::Duration::from_secs(30));
         status.expect("the node exits in time")
     }
 
-    /// Where the node has its data.
+    /// Returns the node's data directory.
     pub fn data_dir(&self, node: usize) -> PathBuf {
         self.nodes[node].launch.data_dir.clone()
     }
 
-    /// What the node has said since it was started last.
+    /// Returns what the node has logged since its latest start.
     pub fn log(&self, node: usize) -> String {
         self.nodes[node].log()
     }
 
-    /// Where clients connect to the node.
+    /// Returns the node's beanstalkd address.
     pub fn address(&self, node: usize) -> SocketAddr {
         self.nodes[node].launch.clients
     }
 
-    /// Where the node answers health and admin requests.
+    /// Returns the address of the node's admin port, which also serves the health checks.
     pub fn admin_address(&self, node: usize) -> SocketAddr {
         self.nodes[node].launch.admin
     }
 
-    /// What `/v1/status` says; null if it says nothing.
+    /// Returns the node's `/v1/status`, or JSON `null` if the request fails.
     pub fn status(&self, node: usize) -> Value {
         status(self.admin_address(node)).unwrap_or_default()
     }
 
-    /// Waits until every node is ready and lets clients in.
-    ///
-    /// # Panics
-    ///
-    /// That takes longer than 30 s.
+    /// Waits until every node reports that it is ready and accepts connections. Panics after 30 s.
     pub fn wait_until_ready(&self) {
         wait_for("node that is ready, of all", || {
             let statuses: Vec<_> = (0..self.nodes.len())
                 .map(|node| self.status(node))
                 .collect();
             let ready = statuses.iter().all(|node| node["ready"] == true);
-            // A door opens a moment after the node says that it is ready.
+            // The client port opens shortly after the node reports that it is ready.
             let accepts_clients = |node| TcpStream::connect(self.address(node)).is_ok();
             if ready && (0..statuses.len()).all(accepts_clients) {
                 Ok(())
@@ -206,11 +170,7 @@ impl Nodes {
         });
     }
 
-    /// The node that leads.
-    ///
-    /// # Panics
-    ///
-    /// Nobody does for 30 s.
+    /// Waits until a node reports that it is the leader, and returns its index. Panics after 30 s.
     pub fn leader(&self) -> usize {
         wait_for("leader", || {
             let is_leader = |node: &usize| self.status(*node)["leads"] == true;
@@ -218,11 +178,7 @@ impl Nodes {
         })
     }
 
-    /// Puts at one node and reserves at the other.
-    ///
-    /// # Panics
-    ///
-    /// Either answers anything else.
+    /// Puts a job through node `from`, and asserts that a worker on node `to` reserves it.
     pub fn put_and_reserve(&self, from: usize, to: usize, body: &str) {
         let tube = TubeName::parse(b"moving").expect("a valid tube name");
         let mut producer = Client::for_tube(self.address(from), &tube).expect("a client");

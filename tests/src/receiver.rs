@@ -1,4 +1,4 @@
-//! A web server that gets webhooks, and answers as a test wants.
+//! An HTTP server that records webhook requests and responds as the test specifies.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
@@ -8,49 +8,45 @@ use std::{
     time::Duration,
 };
 
-/// A request that came.
+/// A webhook request that the receiver got.
 #[derive(Clone, Debug, Default)]
 pub struct Delivery {
-    /// Names in lower case, and values.
+    /// The headers, with names in lowercase.
     pub headers: Vec<(String, String)>,
-    /// What was sent.
+    /// The request body.
     pub body: Vec<u8>,
     /// The sender's port, which identifies the connection.
     pub port: u16,
 }
 
 impl Delivery {
-    /// A header, or nothing.
+    /// Returns the value of the header with this lowercase name, or an empty string.
     pub fn header(&self, name: &str) -> &str {
         let found = self.headers.iter().find(|(key, _)| key == name);
         found.map_or("", |(_, value)| value)
     }
 }
 
-/// What a receiver does with a request.
+/// What the receiver does with a request.
 #[derive(Clone, Debug)]
 pub enum Reaction {
-    /// It answers with this status, and perhaps a further header.
+    /// Responds with this status code. The string is either empty or an extra header line that ends in CRLF.
     Respond(u16, &'static str),
-    /// It says nothing for so long, then closes.
+    /// Sends nothing for this long, then closes the connection.
     Hang(Duration),
-    /// It closes at once.
+    /// Closes the connection without a response.
     Close,
 }
 
-/// A server on loopback. It ends with the test's process.
+/// A webhook receiver on loopback. It runs until the test process exits.
 pub struct Receiver {
-    /// Where it listens.
+    /// The listening address.
     pub address: SocketAddr,
     deliveries: Arc<Mutex<Vec<Delivery>>>,
 }
 
 impl Receiver {
-    /// Begins to answer as `react` says.
-    ///
-    /// # Panics
-    ///
-    /// There is no free port.
+    /// Starts a receiver on a free port. It records each request and then calls `react` for it.
     pub fn start(react: impl Fn(&Delivery) -> Reaction + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -68,16 +64,12 @@ impl Receiver {
         }
     }
 
-    /// Where messages are to be sent.
+    /// Returns the URL to configure as the webhook.
     pub fn url(&self) -> String {
         format!("http://{}/in", self.address)
     }
 
-    /// All that has come.
-    ///
-    /// # Panics
-    ///
-    /// A connection's thread has.
+    /// Returns all requests received so far.
     pub fn deliveries(&self) -> Vec<Delivery> {
         self.deliveries
             .lock()

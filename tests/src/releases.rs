@@ -31,11 +31,7 @@ impl Release {
         level: 3,
     };
 
-    /// The path of its binary, which is built if the cache lacks it.
-    ///
-    /// # Panics
-    ///
-    /// It cannot be built.
+    /// Returns the path of the release's binary, and builds it first if it is not cached. Panics if the build fails.
     pub fn binary(self) -> PathBuf {
         let built = Command::new("sh")
             .args(["scripts/old.sh", self.commit])
@@ -49,11 +45,8 @@ impl Release {
         String::from_utf8_lossy(&built.stdout).trim().into()
     }
 
-    /// Extracts the files that it wrote (`tests/folders`) into a directory.
-    ///
-    /// # Panics
-    ///
-    /// There is no such archive.
+    /// Extracts the release's archived data files (`tests/folders`) into `directory`. Panics if there is no such
+    /// archive.
     pub fn unpack(self, directory: &Path) {
         let archive = format!("folders/{}.tar.gz", self.commit);
         let unpacked = Command::new("tar")

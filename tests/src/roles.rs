@@ -1,3 +1,5 @@
+//! Finds the leader of a cluster from its nodes' statistics, and polls for conditions.
+
 use std::{
     collections::BTreeMap,
     fmt::Debug,
@@ -12,31 +14,25 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::Client;
 
-/// Who leads, and who follows.
+/// The leader and the followers of a cluster.
 #[derive(Clone, Debug)]
 pub struct Roles {
-    /// The node that leads.
+    /// The leader's node number.
     pub leader: u16,
-    /// The others.
+    /// The other nodes that were queried.
     pub followers: Vec<u16>,
 }
 
 impl Roles {
-    /// Asks every node's statistics until they agree on one leader.
-    ///
-    /// # Panics
-    ///
-    /// They do not agree within 30 s; it shows what they said last.
+    /// Polls `stats` on every node until all of them respond and exactly one names itself as the leader. Panics after
+    /// 30 s with the last responses.
     pub fn discover(cluster: &Cluster) -> Self {
         let nodes = (0..cluster.nodes()).map(|node| (node, cluster.address(node)));
         Self::discover_among(&nodes.collect::<Vec<_>>())
     }
 
-    /// As [`Self::of`], asking only these, because the others are dead or silent, or stand elsewhere.
-    ///
-    /// # Panics
-    ///
-    /// As [`Self::of`].
+    /// Like [`Self::discover`], but queries only `nodes`. Use it when other nodes are dead or partitioned, or when
+    /// there is no [`Cluster`].
     pub fn discover_among(nodes: &[(u16, SocketAddr)]) -> Self {
         wait_for("one leader", || {
             let responses: Vec<_> = nodes
@@ -65,11 +61,7 @@ impl Roles {
     }
 }
 
-/// A server's statistics.
-///
-/// # Errors
-///
-/// It can't be reached, or answers something else.
+/// Connects to a server and returns its reply to `stats`.
 pub fn stats(address: SocketAddr) -> io::Result<BTreeMap<String, String>> {
     match Client::connect(address)?.request(&Request::Stats)? {
         Reply::Ok(yaml) => Ok(parse_yaml_pairs(&String::from_utf8_lossy(&yaml))),
@@ -77,7 +69,7 @@ pub fn stats(address: SocketAddr) -> io::Result<BTreeMap<String, String>> {
     }
 }
 
-/// The lines `key: value` of a YAML mapping, without quotes.
+/// Parses the `key: value` lines of a YAML mapping, and removes the quotes around values.
 pub(crate) fn parse_yaml_pairs(yaml: &str) -> BTreeMap<String, String> {
     let pairs = yaml.lines().filter_map(|line| line.split_once(": "));
     pairs
@@ -85,11 +77,7 @@ pub(crate) fn parse_yaml_pairs(yaml: &str) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Looks until it finds.
-///
-/// # Panics
-///
-/// It finds nothing within 30 s; it shows what it saw last.
+/// Calls `poll` every 20 ms until it returns `Ok`. Panics after 30 s with `description` and the last error.
 pub fn wait_for<T, E: Debug>(description: &str, mut poll: impl FnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {

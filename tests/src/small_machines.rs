@@ -1,3 +1,5 @@
+//! Clusters whose nodes have small disks (tmpfs) or little memory (cgroups).
+
 use std::{
     fs, io,
     net::SocketAddr,
@@ -7,26 +9,22 @@ use std::{
 
 use crate::Nodes;
 
-/// Where control groups of version 1 that limit memory are.
+/// The mount point of the memory controller under cgroup v1.
 const CGROUP_V1_MEMORY_ROOT: &str = "/sys/fs/cgroup/memory";
-/// And all of version 2.
+/// The mount point of the unified hierarchy under cgroup v2.
 const CGROUP_V2_ROOT: &str = "/sys/fs/cgroup";
 
-/// Three machines with a disk of so many bytes each, or so much memory, and a node on each. Needs root.
-/// All of it is gone when dropped.
+/// Three nodes, each with a limit on its disk size or its memory. Requires root. Dropping it removes the processes,
+/// mounts and cgroups.
 pub struct SmallMachines {
-    /// The nodes; the folder of each is the whole of its disk.
+    /// The nodes. With a disk limit, each data directory is a separate tmpfs mount.
     pub nodes: Nodes,
     disks: Vec<PathBuf>,
     cgroups: Vec<PathBuf>,
 }
 
 impl SmallMachines {
-    /// Machines whose disks have so many MiB.
-    ///
-    /// # Errors
-    ///
-    /// A disk can't be made.
+    /// Starts a cluster whose data directories have these sizes in MiB.
     pub fn with_disks(binary: &Path, mib: [u32; 3]) -> io::Result<Self> {
         let mut machines = Self::prepare(binary);
         for (node, mib) in mib.into_iter().enumerate() {
@@ -45,11 +43,8 @@ impl SmallMachines {
         Ok(machines)
     }
 
-    /// Machines with so many MiB of memory each. The limit is that of the group above the node's own.
-    ///
-    /// # Errors
-    ///
-    /// A group can't be made.
+    /// Starts a cluster in which each node has `mib` MiB of memory. The limit is set on the parent of the node's own
+    /// cgroup.
     pub fn with_memory(binary: &Path, mib: u64) -> io::Result<Self> {
         let mut machines = Self::prepare(binary);
         let (root, limit_file) = if Path::new(CGROUP_V1_MEMORY_ROOT).is_dir() {
@@ -67,7 +62,7 @@ impl SmallMachines {
             fs::create_dir_all(&cgroup)?;
             machines.cgroups.push(cgroup.clone().into());
             fs::write(format!("{machine}/{limit_file}"), (mib << 20).to_string())?;
-            // The shell puts itself into the group, and then it is the node.
+            // The shell moves itself into the cgroup and then replaces itself with the node.
             let enter = r#"echo $$ >"$0/cgroup.procs"; exec "$@""#;
             machines.nodes.launch(node).wrapper =
                 ["sh", "-c", enter, &cgroup].map(str::to_owned).into();
@@ -99,7 +94,7 @@ impl SmallMachines {
 impl Drop for SmallMachines {
     fn drop(&mut self) {
         for node in &mut self.nodes.nodes {
-            // It may have ended.
+            // The process may have exited already.
             let _ = node.kill();
         }
         for disk in &self.disks {

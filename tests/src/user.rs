@@ -1,4 +1,4 @@
-//! Users of the HTTP API.
+//! A blocking client of the HTTP API that panics on unexpected results.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -8,20 +8,16 @@ use trellis_testkit::{
     process::Cluster,
 };
 
-/// Somebody who asks one node.
+/// An API client that sends its requests to one node.
 #[derive(Clone, Copy)]
 pub struct User<'a> {
-    /// For its log.
+    /// If set, the cluster's log is printed when a request gets no response.
     cluster: Option<&'a Cluster>,
     address: SocketAddr,
 }
 
 impl User<'_> {
-    /// Whatever comes.
-    ///
-    /// # Panics
-    ///
-    /// If nothing does.
+    /// Sends a request to `path` under `/v1`, and returns the response whatever its status. Panics if there is none.
     pub fn request_raw(
         self,
         method: &str,
@@ -46,12 +42,13 @@ impl User<'_> {
         })
     }
 
-    /// Status and JSON.
+    /// Sends a JSON request and returns the status code and the JSON response. `Value::Null` stands for an empty
+    /// request body, or a response that is not JSON.
     pub fn request(self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         self.request_with_headers(method, path, &[], body)
     }
 
-    /// The same with more headers.
+    /// Like [`Self::request`], with extra headers.
     pub fn request_with_headers(
         self,
         method: &str,
@@ -68,11 +65,7 @@ impl User<'_> {
         (response.status, json)
     }
 
-    /// What must succeed.
-    ///
-    /// # Panics
-    ///
-    /// If it does not.
+    /// Sends a request, asserts that the status is 2xx, and returns the JSON response.
     #[track_caller]
     pub fn expect_ok(self, method: &str, path: &str, body: Value) -> Value {
         let (status, response) = self.request(method, path, &body);
@@ -83,11 +76,7 @@ impl User<'_> {
         response
     }
 
-    /// The code of what must fail.
-    ///
-    /// # Panics
-    ///
-    /// If it does not.
+    /// Sends a request, asserts that it fails, and returns the status and the error code.
     #[track_caller]
     pub fn expect_error(self, method: &str, path: &str, body: Value) -> (u16, String) {
         let (status, response) = self.request(method, path, &body);
@@ -97,12 +86,12 @@ impl User<'_> {
     }
 }
 
-/// A text in JSON; empty if it is none.
+/// Returns a JSON string's content, or an empty string for any other value.
 pub fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Somebody who asks that node.
+/// Returns an API client for a node of `cluster`.
 pub fn user(cluster: &Cluster, node: u16) -> User<'_> {
     User {
         cluster: Some(cluster),
@@ -110,7 +99,7 @@ pub fn user(cluster: &Cluster, node: u16) -> User<'_> {
     }
 }
 
-/// A client of the API at this address.
+/// Returns an API client for the node at `address`.
 pub fn user_at(address: SocketAddr) -> User<'static> {
     User {
         cluster: None,

@@ -1,4 +1,4 @@
-//! Orders to a layer: one line each over a Unix socket, one line of JSON back.
+//! The control socket of a [`FaultyFs`]. Each command is one line of text, and each response is one line of JSON.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -17,7 +17,7 @@ use crate::{
     faulty_fs::FaultyFs,
 };
 
-/// What can be ordered.
+/// The syntax of the commands, as returned by `help`.
 pub const HELP: [&str; 14] = [
     "on OPERATION EFFECT [path=PATTERN] [after=N] [times=N] [chance=PERMILLE] [seed=N]: a rule; answers its number",
     "   OPERATION: read, write, sync, create, open, any; PATTERN from the mount point, * is any run of characters",
@@ -35,11 +35,7 @@ pub const HELP: [&str; 14] = [
     "end: unmounts and ends; help: this",
 ];
 
-/// Serves orders until the process ends. `end` is called by the order of that name.
-///
-/// # Errors
-///
-/// A thread cannot be started.
+/// Starts a thread that accepts control connections until the process exits. The command `end` calls `on_end`.
 pub fn serve(
     listener: UnixListener,
     fs: Arc<FaultyFs>,
@@ -52,7 +48,7 @@ pub fn serve(
             for stream in listener.incoming().flatten() {
                 let (fs, on_end) = (fs.clone(), on_end.clone());
                 let serve_client = move || serve_connection(stream, &fs, &*on_end);
-                // Who cannot be heard sees the connection closed.
+                // If the thread cannot be started, the client sees its connection close.
                 let _ = thread::Builder::new().spawn(serve_client);
             }
         })?;
@@ -79,11 +75,7 @@ fn serve_connection(stream: UnixStream, fs: &FaultyFs, on_end: &dyn Fn()) {
     }
 }
 
-/// Carries one order out.
-///
-/// # Errors
-///
-/// What is wrong with it, in words.
+/// Executes one command and returns its response, or an error message for the client.
 pub fn execute(fs: &FaultyFs, line: &str) -> Result<Value, String> {
     let (verb, arguments) = line.split_once(' ').unwrap_or((line, ""));
     let mut words = arguments.split_whitespace();

@@ -1,4 +1,4 @@
-//! What is to go wrong: rules, and what they say of one operation.
+//! Fault rules, which select file system operations and specify how they fail.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -6,94 +6,95 @@ use fuser::Errno;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 
-/// Longest that anything is made to wait.
+/// The upper limit on the duration of a `delay` or `hang` rule.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// What a process asks of the disk.
+/// A class of file system operations that a rule can match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Bytes of a file.
+    /// Reading from a file.
     Read,
-    /// The same, the other way.
+    /// Writing to a file or setting its size.
     Write,
-    /// fsync and fdatasync, of files and folders.
+    /// `fsync` or `fdatasync` of a file or directory.
     Sync,
-    /// A new file, folder or name; also a rename.
+    /// Creating a file, directory or hard link, or renaming one.
     Create,
-    /// Opening what is there.
+    /// Opening an existing file.
     Open,
 }
 
-/// What is done to an operation.
+/// What a rule does to a matching operation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Effect {
-    /// It fails and does nothing.
+    /// The operation returns this error and changes nothing.
     Fail(Errno),
-    /// It takes so long, and then does what it should.
+    /// A read, write or sync waits this long and then proceeds normally.
     Delay(Duration),
-    /// It takes so many times as long as it did.
+    /// A write or sync takes this many times as long as usual.
     Slow(u32),
-    /// A sync that says yes and makes nothing durable.
+    /// A sync reports success but makes nothing durable.
     Lie,
-    /// A write that says yes and does nothing: what was there before stays.
+    /// A write reports success but leaves the old contents in place.
     Lose,
-    /// A write that lands one page further on.
+    /// A write lands 4,096 bytes after its requested offset.
     Misdirect,
-    /// A write of which half is done, and says so.
+    /// A write stores only the first half of its data and returns that length.
     Short,
 }
 
-/// A rule: which operations, and what becomes of them.
+/// Selects operations and applies an [`Effect`] to them.
 ///
-/// In words: `OPERATION EFFECT [path=PATTERN] [after=N] [times=N] [chance=PERMILLE] [seed=N]`.
+/// The text form is `OPERATION EFFECT [path=PATTERN] [after=N] [times=N] [chance=PERMILLE] [seed=N]`.
 #[derive(Debug)]
 pub struct Rule {
+    /// `None` matches all operations.
     operation: Option<Operation>,
     effect: Effect,
-    /// `*` stands for any run of characters.
+    /// A pattern for the path relative to the mount point. `*` matches any sequence of characters.
     path: String,
-    /// So many that match are left alone first.
+    /// The number of matching operations to let pass before the rule takes effect.
     skip_count: u64,
-    /// And so many are not, if it ends at all.
+    /// The maximum number of operations to affect. `None` means no limit.
     hits_max: Option<u64>,
-    /// Out of a thousand.
+    /// The probability that a matching operation is affected, in thousandths.
     permille: u32,
     random: StdRng,
     match_count: u64,
     hits: u64,
 }
 
-/// What the rules say of one operation.
+/// The combined effects of all rules that one operation triggered.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Effects {
-    /// It fails.
+    /// The error that the operation returns.
     pub error: Option<Errno>,
-    /// It waits; for as long as this rule is there.
+    /// How long the operation waits, and the number of the rule. Removing that rule ends the wait.
     pub delay: Option<(Duration, u64)>,
-    /// Its own time counts so many times.
+    /// The factor by which the operation's duration is multiplied.
     pub slow_factor: Option<u32>,
-    /// [`Effect::Lie`].
+    /// Set by [`Effect::Lie`].
     pub ignore_sync: bool,
-    /// [`Effect::Lose`].
+    /// Set by [`Effect::Lose`].
     pub lose_write: bool,
-    /// [`Effect::Misdirect`].
+    /// Set by [`Effect::Misdirect`].
     pub misdirect_write: bool,
-    /// [`Effect::Short`].
+    /// Set by [`Effect::Short`].
     pub short_write: bool,
 }
 
-/// How often a rule did something.
+/// How often one rule has triggered, as reported by the command `counters`.
 #[derive(Clone, Debug, Serialize)]
 pub struct RuleHits {
-    /// Its number.
+    /// The rule's number.
     pub rule: u64,
-    /// In words.
+    /// The rule's operation, effect and path pattern, as text.
     pub what: String,
-    /// How often.
+    /// The number of operations that the rule has affected.
     pub hits: u64,
 }
 
-/// The rules in force.
+/// The active rules, each with the number that identifies it in commands.
 #[derive(Debug, Default)]
 pub struct Rules {
     rules: Vec<(u64, Rule)>,
@@ -101,14 +102,14 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Puts a rule in force and returns its number.
+    /// Activates a rule and returns its number.
     pub fn add(&mut self, rule: Rule) -> u64 {
         self.last_number += 1;
         self.rules.push((self.last_number, rule));
         self.last_number
     }
 
-    /// Ends a rule, or all; how many that were.
+    /// Removes the rule with this number, or all rules if it is `None`. Returns how many were removed.
     pub fn remove(&mut self, number: Option<u64>) -> usize {
         let count_before = self.rules.len();
         self.rules
@@ -116,17 +117,17 @@ impl Rules {
         count_before - self.rules.len()
     }
 
-    /// Whether a rule is in force.
+    /// Returns whether the rule with this number is still active.
     pub fn contains(&self, number: u64) -> bool {
         self.rules.iter().any(|(rule, _)| *rule == number)
     }
 
-    /// Whether there is any: without one, nobody needs to know a path.
+    /// Returns whether there are no rules, in which case the caller can skip computing the path.
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty()
     }
 
-    /// What becomes of an operation. Of several rules that concern it all count.
+    /// Counts the operation against every rule, and combines the effects of those that trigger.
     pub fn evaluate(&mut self, operation: Operation, path: &str) -> Effects {
         let mut effects = Effects::default();
         for (number, rule) in &mut self.rules {
@@ -146,7 +147,7 @@ impl Rules {
         effects
     }
 
-    /// How often each did something.
+    /// Returns the hit count of each active rule.
     pub fn hits(&self) -> Vec<RuleHits> {
         let hits = self.rules.iter().map(|(number, rule)| RuleHits {
             rule: *number,
@@ -158,6 +159,7 @@ impl Rules {
 }
 
 impl Rule {
+    /// Updates the rule's counts for one operation, and returns whether the rule affects it.
     fn triggers(&mut self, operation: Operation, path: &str) -> bool {
         if self.operation.is_some_and(|expected| expected != operation)
             || !glob_matches(&self.path, path)
@@ -199,7 +201,7 @@ impl fmt::Display for Rule {
     }
 }
 
-/// Errors that a disk has.
+/// The errors that a `fail` rule can inject.
 const ERRNO_NAMES: [(&str, Errno); 4] = [
     ("EIO", Errno::EIO),
     ("ENOSPC", Errno::ENOSPC),
@@ -302,7 +304,7 @@ fn parse_number<T: FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("{text:?} is no number"))
 }
 
-/// `*` stands for any run of characters, anything else for itself.
+/// Returns whether `text` matches `pattern`, in which `*` is the only wildcard.
 fn glob_matches(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,

@@ -1,4 +1,9 @@
-//! The disk with what is to go wrong on it: what an operation comes to.
+//! Applies the fault rules to operations on the simulated [`Disk`].
+//!
+//! The FUSE adapter first evaluates the rules for an operation, and then runs it with the resulting [`Effects`]. A
+//! delayed or slowed operation runs on its own thread, so that it does not block other requests.
+//!
+//! Lock order: `disk`, then `rules`. An injected delay holds neither lock while it sleeps.
 
 use std::{
     ffi::OsStr,
@@ -19,27 +24,25 @@ use crate::{
     fault::{Effects, Operation, Rules},
 };
 
-/// Between two looks whether what is waited for is called off.
+/// How often a delayed operation checks whether its delay was canceled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What a slow disk's operation takes at least before it is multiplied, so that it is slow on a fast machine, too.
+/// The minimum duration of a sync before a `slow` rule multiplies it, so that the rule has an effect on a fast machine
+/// too.
 const SYNC_TIME_MIN: Duration = Duration::from_micros(200);
 
-/// The disk and what is to go wrong with it, shared by the kernel's side and the one that gives orders.
+/// The state of the file system, shared by the FUSE threads and the control socket.
 pub struct FaultyFs {
-    /// The disk.
     pub disk: Mutex<Disk>,
-    /// What is to go wrong.
     pub rules: Mutex<Rules>,
-    /// What happened.
     pub counters: IoCounters,
-    /// Whether a sync also waits for the disk beneath, so that it takes as long as one there.
+    /// Whether a sync also syncs the backing file, so that it takes as long as on the real disk.
     pub sync_backing_files: bool,
-    /// How often the power was cut.
+    /// The number of power cuts so far. A change ends all pending delays.
     pub power_cuts: AtomicU64,
 }
 
-/// What happened so far.
+/// Counts the successful reads, writes and syncs since the file system was mounted.
 #[derive(Debug, Default)]
 pub struct IoCounters {
     reads: AtomicU64,
@@ -50,31 +53,26 @@ pub struct IoCounters {
     sync_micros: AtomicU64,
 }
 
-/// [`Counts`] at one moment.
+/// A copy of the values of [`IoCounters`], as reported by the command `counters`.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct IoStats {
-    /// Reads.
     pub reads: u64,
-    /// Writes.
     pub writes: u64,
-    /// Syncs of files and folders.
+    /// Includes syncs of directories.
     pub syncs: u64,
-    /// Bytes read.
     pub read_bytes: u64,
-    /// Bytes written.
     pub written_bytes: u64,
-    /// Time that syncs took in all, in microseconds.
+    /// The total duration of the syncs, in microseconds.
     pub sync_micros: u64,
 }
 
 impl IoCounters {
-    /// A read was answered with so many bytes.
     pub(crate) fn record_read(&self, bytes: usize) {
         add(&self.reads, 1);
         add(&self.read_bytes, bytes as u64);
     }
 
-    /// What happened so far.
+    /// Returns the current values.
     pub fn stats(&self) -> IoStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         IoStats {
@@ -93,9 +91,9 @@ fn add(counter: &AtomicU64, amount: u64) {
 }
 
 impl FaultyFs {
-    /// What the rules say of an operation on a file.
+    /// Evaluates the rules for an operation on the inode `ino`.
     pub(crate) fn effects_for(&self, operation: Operation, ino: u64) -> Effects {
-        // No path is looked up while nothing is to go wrong.
+        // Skip the path lookup if there are no rules.
         if self.rules.lock().is_empty() {
             return Effects::default();
         }
@@ -103,7 +101,7 @@ impl FaultyFs {
         self.rules.lock().evaluate(operation, &path)
     }
 
-    /// The same of a name that may not be there yet.
+    /// Evaluates the rules for an operation on the entry `name` in `dir`, which may not exist yet.
     pub(crate) fn effects_for_entry(
         &self,
         operation: Operation,
@@ -117,7 +115,8 @@ impl FaultyFs {
         self.rules.lock().evaluate(operation, &path)
     }
 
-    /// Does `work` when `fate` lets it. Whoever has to wait waits on a thread of its own, so that the others go on.
+    /// Runs `work` after the delay in `effects`, if any. A delayed or slowed operation gets its own thread, so that
+    /// other requests continue.
     pub(crate) fn dispatch(
         self: &Arc<Self>,
         effects: Effects,
@@ -128,7 +127,7 @@ impl FaultyFs {
         }
         let fs = Arc::clone(self);
         let builder = thread::Builder::new().name("disk-wait".to_owned());
-        // Without a thread the process that asked hangs, which is what was to happen.
+        // If the thread cannot be started, the operation is dropped. It was meant to stall anyway.
         let _ = builder.spawn(move || {
             if let Some((duration, rule)) = effects.delay {
                 fs.wait(duration, rule);
@@ -137,7 +136,7 @@ impl FaultyFs {
         });
     }
 
-    /// Waits, but no longer than the rule is there and the power stays.
+    /// Sleeps for `duration`, but returns early if the rule is removed or the power is cut.
     fn wait(&self, duration: Duration, rule: u64) {
         let power_cuts = self.power_cuts.load(Ordering::SeqCst);
         let deadline = Instant::now() + duration;
@@ -153,7 +152,8 @@ impl FaultyFs {
         }
     }
 
-    /// The rest of a slow operation that began then.
+    /// If a `slow` rule applies, sleeps until the operation has taken its factor times as long. The time that is
+    /// multiplied is the time since `start`, and at least `time_min`.
     fn slow_down(effects: Effects, start: Instant, time_min: Duration) {
         if let Some(factor) = effects.slow_factor {
             let base_time = start.elapsed().max(time_min);
@@ -162,7 +162,7 @@ impl FaultyFs {
         }
     }
 
-    /// A sync as its fate has it.
+    /// Syncs a file or directory, subject to `effects`.
     pub(crate) fn sync(&self, ino: u64, handle: u64, effects: Effects) -> Result<(), Errno> {
         let start = Instant::now();
         self.disk.lock().check_handle(handle)?;
@@ -184,7 +184,7 @@ impl FaultyFs {
         Ok(())
     }
 
-    /// A write as its fate has it; how many bytes it says.
+    /// Writes to a file, subject to `effects`. Returns the length to report to the caller, even if the write was lost.
     pub(crate) fn write(
         &self,
         ino: u64,

@@ -1,4 +1,4 @@
-//! The disk as the kernel asks for it.
+//! Translates the kernel's FUSE requests into calls on [`FaultyFs`].
 
 use std::{
     ffi::OsStr,
@@ -19,10 +19,10 @@ use crate::{
     faulty_fs::FaultyFs,
 };
 
-/// The kernel keeps nothing: after a power cut all it knew would be wrong.
+/// The kernel must not cache entries or attributes, because a power cut would make them stale.
 const CACHE_TTL: Duration = Duration::ZERO;
 
-/// What FUSE calls.
+/// The FUSE request callbacks of one mount.
 pub struct FuseAdapter(pub Arc<FaultyFs>);
 
 impl FuseAdapter {
@@ -50,7 +50,8 @@ impl FuseAdapter {
 
 impl Filesystem for FuseAdapter {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        // A file that is never in the page cache can be mapped only where the kernel knows how.
+        // Files are opened with direct I/O to bypass the page cache. They can be memory-mapped only if the kernel has
+        // this capability.
         let _ = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
         Ok(())
     }
@@ -393,7 +394,8 @@ impl Filesystem for FuseAdapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        // 1 is FALLOC_FL_KEEP_SIZE: room without size, of which there is always enough or none.
+        // Mode 1 is `FALLOC_FL_KEEP_SIZE`, which reserves space without changing the size. Reservations are not
+        // modeled, so it does nothing.
         let mut disk = self.0.disk.lock();
         let end = offset.saturating_add(length);
         let result = match mode {

@@ -1,19 +1,20 @@
-//! Test tools: a disk that loses, fails, lies and hangs on command, and the stories that are told of nodes on it.
+//! A FUSE file system that injects disk faults, and the test scenarios that run Trellis nodes on it.
 //!
-//! The *layer* is a file system in user space under one node's data folder. What a process writes is seen by everybody
-//! at once and is durable only when it is synced; a *power cut* drops the rest. Durable bytes lie in a folder beneath,
-//! one file per file; names and what is not durable lie in the layer's memory, so the disk lives as long as the layer.
-//! Orders come over a Unix socket ([`control::HELP`]).
+//! The file system is mounted under one node's data directory. A write is visible at once, but is durable only after a
+//! sync, and a *power cut* discards what is not durable. The durable bytes of each file are stored in a *backing file*
+//! on a real disk. Directories and unsynced data exist only in memory, so the contents last only as long as the process
+//! that serves the mount. Tests inject faults by sending commands over a Unix socket ([`control::HELP`]).
 //!
-//! What is durable when:
-//! - a file's bytes and length: when the file was synced (fsync and fdatasync are one), or when more than 64 MiB of it
-//!   were not and it was written back, as a kernel does;
-//! - names (create, rename, link, unlink, folders): with any later sync of anything, as a journal does it; or, told
-//!   `names strict`, only when their folder was synced, as POSIX has it. A rename within a folder is one change; between
-//!   two folders it is two, of which one can survive alone;
-//! - mode and owner: at once.
+//! What becomes durable when:
+//! - A file's contents and size: when the file is synced (`fsync` and `fdatasync` are equivalent), or when it has more
+//!   than 64 MiB of unsynced writes, which imitates the kernel's writeback.
+//! - Directory entries (create, rename, link, unlink): by default with any later sync, as on a journaling file system.
+//!   After the command `names strict`, only with a sync of their own directory, as POSIX specifies. In that mode, one
+//!   half of a rename between two directories can survive without the other.
+//! - Permissions and owner: immediately.
 //!
-//! Architecture invariant: [`disk`] knows neither FUSE's requests nor sockets, and draws no chance but from a seed.
+//! Architecture invariant: [`disk`] handles neither FUSE requests nor sockets, and takes all its randomness from a
+//! seed.
 
 pub mod control;
 pub mod disk;

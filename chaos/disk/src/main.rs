@@ -1,4 +1,4 @@
-//! `trellis-chaos-disk`: mounts a disk that can be broken, gives it orders, and tells stories of nodes on such disks.
+//! `trellis-chaos-disk`: mounts a faulty file system, or runs test scenarios with nodes on such file systems.
 
 use std::{
     io::{Read, Write},
@@ -72,7 +72,7 @@ fn mount(
     socket: PathBuf,
     sync_backing_files: bool,
 ) -> anyhow::Result<()> {
-    // Each file has its object open.
+    // Every file keeps its backing file open, so raise the limit on file descriptors.
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let raised = rustix::process::Rlimit {
         current: limit.maximum,
@@ -98,14 +98,14 @@ fn mount(
         MountOption::DefaultPermissions,
     ];
     config.acl = SessionACL::All;
-    // A read must not wait for a sync.
+    // Use several threads, so that a read does not wait for a sync.
     config.n_threads = Some(4);
     let session = fuser::spawn_mount(FuseAdapter(fs.clone()), &mount_point, &config)
         .with_context(|| format!("can't mount at {}", mount_point.display()))?;
     let unmount_and_exit = {
         let mount_point = mount_point.clone();
         move || {
-            // Somebody may still have something open in there.
+            // Unmount lazily, because a process may still have a file open.
             let _ = unmount(&mount_point, UnmountFlags::DETACH);
             std::process::exit(0);
         }
@@ -114,7 +114,7 @@ fn mount(
     println!("mounted");
     std::io::stdout().flush()?;
 
-    // Until whoever started it closes the pipe or dies.
+    // Block until the parent process closes the pipe or dies.
     let mut discarded = [0; 64];
     while matches!(std::io::stdin().read(&mut discarded), Ok(count) if count > 0) {}
     drop(session.notifier());

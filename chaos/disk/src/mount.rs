@@ -1,3 +1,5 @@
+//! Runs the faulty file system as a child process and sends it commands.
+
 use std::{
     io::{self, BufRead, BufReader, Write},
     os::unix::net::UnixStream,
@@ -9,25 +11,23 @@ use std::{
 
 use serde_json::Value;
 
-/// How long a layer may take to mount, or to end.
+/// How long the file system's process may take to respond to a command, or to exit.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A layer as a process of its own, mounted as long as this lives.
+/// A faulty file system served by a child process. Dropping this unmounts it.
 pub struct Mount {
     child: Child,
-    /// The layer ends when this is closed, however its owner died.
+    /// The child exits when this pipe is closed, so it also exits if its parent is killed.
     stdin: Option<ChildStdin>,
     mount_point: PathBuf,
     socket: PathBuf,
 }
 
 impl Mount {
-    /// Starts `program` (`trellis-chaos-disk`) with an empty disk at the folder `mount`, its objects and its socket
-    /// in the folder `objects`. With `syncs_beneath` its syncs wait for the disk beneath.
+    /// Starts `program` (`trellis-chaos-disk`) and waits until it has mounted an empty file system at `mount_point`.
     ///
-    /// # Errors
-    ///
-    /// It cannot be started, or does not mount in time; its own words are included.
+    /// The backing files and the control socket are created in `work_dir`. If `sync_backing_files` is set, syncs also
+    /// wait for the real disk.
     pub fn spawn(
         program: &Path,
         mount_point: &Path,
@@ -52,7 +52,7 @@ impl Mount {
         let stdin = child.stdin.take();
         let mut first_line = String::new();
         if let Some(stdout) = child.stdout.take() {
-            // It says one line, or ends.
+            // The child prints one line once it has mounted the file system, or exits on failure.
             BufReader::new(stdout).read_line(&mut first_line)?;
         }
         let mount = Self {
@@ -70,21 +70,18 @@ impl Mount {
         }
     }
 
-    /// Where the disk is to be found.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.mount_point
     }
 
-    /// The process.
+    /// Returns the ID of the process that serves the mount.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Gives an order and waits for the answer.
-    ///
-    /// # Errors
-    ///
-    /// It refuses, in its words; or it is gone.
+    /// Sends a control command and returns the response. A rejected command becomes an error with the file system's
+    /// message.
     pub fn send(&self, command: &str) -> io::Result<Value> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -98,11 +95,7 @@ impl Mount {
         }
     }
 
-    /// How often all rules in force struck so far.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::tell`].
+    /// Returns the total number of times that the active rules have triggered.
     pub fn rule_hits(&self) -> io::Result<u64> {
         let counters = self.send("counters")?;
         let rules = counters["rules"].as_array().into_iter().flatten();

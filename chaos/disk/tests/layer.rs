@@ -1,4 +1,4 @@
-//! The layer as a process sees it: through the kernel, with a real mount.
+//! Tests the faulty file system through the kernel, with a real FUSE mount.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -12,7 +12,7 @@ use std::{
 use tempfile::TempDir;
 use trellis_chaos_disk::Mount;
 
-/// A mounted disk.
+/// A faulty file system that is mounted in a temporary directory.
 struct Fixture {
     mount: Mount,
     _dir: TempDir,
@@ -39,7 +39,7 @@ impl Fixture {
         fs::read_to_string(self.path(name)).expect(name)
     }
 
-    /// A file with these bytes, synced.
+    /// Creates a file that contains `text`, and syncs it.
     fn create_synced_file(&self, name: &str, text: &str) -> File {
         let mut file = File::create(self.path(name)).expect("the file is created");
         file.write_all(text.as_bytes()).expect("it is written");

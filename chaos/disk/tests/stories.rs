@@ -1,4 +1,4 @@
-//! Short stories for every commit; `make disks` tells all of them, at length.
+//! Short runs of three disk scenarios. `make disks` runs all scenarios with more rounds.
 
 use std::{
     path::Path,
@@ -7,7 +7,7 @@ use std::{
 
 use trellis_testkit::process::trellis_binary;
 
-/// Tells a story; its own words are shown if it falls short.
+/// Runs a scenario in a child process, and fails with that process's output unless it passes.
 fn assert_passes(scenario: &str, rounds: u32) {
     let program = Path::new(env!("CARGO_BIN_EXE_trellis-chaos-disk"));
     let output = Command::new(program)
@@ -31,7 +31,7 @@ fn a_power_cut_of_all_nodes_loses_no_acknowledged_job() {
     assert_passes("power-cut", 2);
 }
 
-/// The node stops with one reason, the last line of its log, and comes back when the disk does.
+/// The error must be the last line of the node's log, and the node must work again after a restart.
 #[test]
 fn a_failed_sync_stops_the_node_with_one_error_line_and_exit_code_74() {
     assert_passes("sync-error", 1);

@@ -1,4 +1,4 @@
-//! Where the managed workload finds the nodes.
+//! The HTTP API addresses that the managed queue workload uses.
 
 use std::net::SocketAddr;
 
@@ -14,11 +14,8 @@ impl Cluster {
         (self.network.address(host(node)), API_PORT).into()
     }
 
-    /// The HTTP APIs of all nodes.
-    ///
-    /// # Errors
-    ///
-    /// The first node does not report its feature level.
+    /// Returns the API addresses of all nodes, the address for webhook receivers, and the feature level that node 0
+    /// reports.
     pub fn api_config(&self) -> Result<ApiConfig> {
         let level = self.status(0)?["feature_level"].as_u64();
         Ok(ApiConfig {

@@ -1,3 +1,5 @@
+//! Runs HAProxy in front of the nodes' beanstalkd ports.
+
 use std::{
     fs,
     io::Write as _,
@@ -12,8 +14,8 @@ use trellis_testkit::network::Network;
 
 use super::wait_until;
 
-/// HAProxy in a place of its own, in front of all nodes. Each new connection goes to the next of
-/// those that say they are ready.
+/// An HAProxy process on its own host. It distributes new connections round-robin among the nodes that report that they
+/// are ready.
 #[derive(Debug)]
 pub(super) struct Balancer {
     child: Child,

@@ -1,3 +1,5 @@
+//! Changes the wall clocks of individual nodes with libfaketime.
+
 use std::{
     fs,
     net::SocketAddr,
@@ -11,13 +13,13 @@ use trellis_testkit::admin::http_request;
 
 use super::{Cluster, node_name, wait_until};
 
-/// Where Debian puts libfaketime.
+/// The locations of libfaketime on Debian, for x86-64 and arm64.
 const FAKETIME_PATHS: [&str; 2] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
 ];
 
-/// A wall clock of a process' own, by libfaketime. Its monotonic clock is the machine's.
+/// A wall clock for one process, at an offset that libfaketime reads from a file. The monotonic clock is not affected.
 #[derive(Debug)]
 pub(super) struct FakeClock {
     offset_file: PathBuf,
@@ -25,7 +27,7 @@ pub(super) struct FakeClock {
 }
 
 impl FakeClock {
-    /// A clock that goes as the machine's does.
+    /// Creates a clock with an offset of zero.
     pub(super) fn new(offset_file: PathBuf) -> Result<Self> {
         let library = FAKETIME_PATHS
             .into_iter()
@@ -40,13 +42,13 @@ impl FakeClock {
     }
 
     pub(super) fn set(&self, offset_s: i64) -> Result<()> {
-        // Renamed into place: a reader sees the old text or the new one, never half of it.
+        // Replace the file by renaming, so that a reader never sees a partial value.
         let temp_file = self.offset_file.with_extension("new");
         fs::write(&temp_file, format!("{offset_s:+}\n"))?;
         Ok(fs::rename(temp_file, &self.offset_file)?)
     }
 
-    /// What makes a process use it.
+    /// Returns the environment variables that make a process use this clock.
     pub(super) fn env_variables(&self) -> Vec<(String, String)> {
         let file = self.offset_file.display().to_string();
         [
@@ -60,14 +62,12 @@ impl FakeClock {
     }
 }
 
-/// Wall clocks of nodes.
 impl Cluster {
-    /// Sets a node's wall clock so far ahead of the machine's (or behind it) and waits until it is
-    /// seen: by any process with that clock, and, where it can be told, by the node itself.
+    /// Sets the node's wall clock `offset_s` seconds ahead of the real time, or behind it if negative, and verifies the
+    /// change.
     ///
-    /// # Errors
-    ///
-    /// The story has no clocks, or the node has another time.
+    /// The node must have libfaketime loaded, and a test process with the same clock must see the offset. After a
+    /// forward step, the node itself must also report a time that is at least that far ahead.
     pub fn set_clock(&mut self, node: usize, offset_s: i64) -> Result<()> {
         let clock = self.clocks.get(node).context("this story has no clocks")?;
         let previous_offset = probe_offset_s(clock)?;
@@ -79,7 +79,7 @@ impl Cluster {
         let admin = self.nodes[node].launch.admin;
         wait_until(Duration::from_secs(5), "the clock is set", || {
             let probed = probe_offset_s(clock)?;
-            // What was told before was told with the clock as it was.
+            // The node's `Date` header never moves backward, so it can confirm only a forward step.
             let reported = if offset_s > previous_offset {
                 reported_offset_s(admin)?
             } else {
@@ -95,18 +95,14 @@ impl Cluster {
         })
     }
 
-    /// Sets a node's wall clock without looking: the node may be frozen.
-    ///
-    /// # Errors
-    ///
-    /// The story has no clocks.
+    /// Sets the node's wall clock without verifying the change, so that this also works on a frozen node.
     pub fn set_clock_unverified(&self, node: usize, offset_s: i64) -> Result<()> {
         let clock = self.clocks.get(node).context("this story has no clocks")?;
         clock.set(offset_s)
     }
 }
 
-/// How far the wall clock of a process that uses `clock` is ahead of ours, in seconds.
+/// Runs `date` with `clock`, and returns how many seconds its time is ahead of the real time.
 pub(super) fn probe_offset_s(clock: &FakeClock) -> Result<i64> {
     let output = Command::new("date")
         .arg("+%s")
@@ -115,8 +111,8 @@ pub(super) fn probe_offset_s(clock: &FakeClock) -> Result<i64> {
     parse_offset_s(&output.stdout)
 }
 
-/// How far a node's wall clock is ahead of ours, in seconds, by the date in its admin port's
-/// answer. It tells the latest date that it ever told: a step back does not show there.
+/// Returns how many seconds the `Date` header of a node's admin port is ahead of the real time. The header never moves
+/// backward, so it does not show a backward step.
 pub(super) fn reported_offset_s(admin: SocketAddr) -> Result<i64> {
     let response = http_request(admin, "GET", "/livez", "", Duration::from_secs(2))?;
     let date = response
@@ -137,7 +133,7 @@ fn parse_offset_s(unix_time: &[u8]) -> Result<i64> {
     Ok(unix_time - i64::try_from(local_time)?)
 }
 
-/// Whether a process has the library in its memory.
+/// Returns whether the process has loaded libfaketime.
 pub(super) fn is_used_by(clock: &FakeClock, pid: std::num::NonZero<i32>) -> Result<bool> {
     Ok(fs::read_to_string(format!("/proc/{pid}/maps"))?.contains(clock.library))
 }

@@ -1,3 +1,5 @@
+//! Support for sharded clusters: selecting the current group, joining groups, and assigning tubes to them.
+
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -10,54 +12,54 @@ use trellis_types::TubeName;
 
 use super::{Cluster, HOSTS_PER_GROUP, INITIAL_MEMBERS, READY_TIMEOUT, node_name, peer_address};
 
-/// How long a change of groups or of their tubes may take.
+/// The timeout of a request that adds a group or changes the routing table.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The tube that moves between the groups.
+/// The tube that the nemesis `place-tube` moves between the groups.
 pub(crate) const MOVING_TUBE: &str = "moving";
 
-/// The nodes with which a group begins.
+/// Returns the nodes with which a group is bootstrapped.
 pub(super) fn initial_members(group: usize) -> Vec<usize> {
     let first = group * HOSTS_PER_GROUP;
     (first..first + INITIAL_MEMBERS).collect()
 }
 
-/// Groups that share their tubes. A nemesis sees one of them, and breaks what it would break of a cluster.
 impl Cluster {
-    /// The members of all groups.
+    /// Returns the members of all groups.
     pub fn all_members(&self) -> Vec<usize> {
         self.members.concat()
     }
 
-    /// The members of the groups that a nemesis does not see.
+    /// Returns the members of all groups except the current one.
     pub fn other_group_members(&self) -> Vec<usize> {
         let mut others = self.all_members();
         others.retain(|node| !self.members().contains(node));
         others
     }
 
-    /// Where a node can join the group that a nemesis sees.
+    /// Returns a node of the current group's hosts that is not a member and so can join.
     pub fn free_host(&self) -> Option<usize> {
         let mut non_members = self.non_members().into_iter();
         non_members.find(|node| node / HOSTS_PER_GROUP == self.current_group)
     }
 
-    /// From now on a nemesis sees this group.
+    /// Makes `group` the current group.
     pub fn select_group(&mut self, group: usize) {
         self.current_group = group;
     }
 
-    /// Draws the group that the next nemesis sees.
+    /// Makes a random group the current one, and returns it.
     pub fn select_random_group(&mut self, random: &mut StdRng) -> usize {
         self.current_group = match self.members.len() {
-            // Nothing is drawn where there is no choice: seeds go on to mean what they did.
+            // Consume no random number for a single group, so that existing seeds still produce the same faults.
             1 => 0,
             groups => random.random_range(0..groups),
         };
         self.current_group
     }
 
-    /// Does something in sight of each group in turn.
+    /// Calls `action` with each group as the current one, and then restores the current group. It returns the first
+    /// error only after all calls.
     pub(super) fn for_each_group<T>(
         &mut self,
         mut action: impl FnMut(&mut Self) -> Result<T>,
@@ -72,7 +74,7 @@ impl Cluster {
         results.into_iter().collect()
     }
 
-    /// Takes the other groups into the first.
+    /// Adds the other groups to the routing table of group 0.
     pub(super) fn join_groups(&mut self) -> Result<()> {
         let others: Vec<_> = self.members.iter().skip(1).map(|group| group[0]).collect();
         for node in others {
@@ -86,23 +88,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives a tube to a group. What was said if that was refused.
-    ///
-    /// # Errors
-    ///
-    /// Nobody answers.
+    /// Asks `via_node` to route a tube or tube pattern to `group`. Returns the response body if the request was
+    /// refused, and `None` on success.
     pub fn assign_tube(&self, via_node: usize, tube: &str, group: usize) -> Result<Option<String>> {
         let body = format!(r#"{{"pattern":"{tube}","groups":[{group}]}}"#);
         let response = self.admin_request(via_node, "POST", "/v1/routing", &body, ADMIN_TIMEOUT)?;
         Ok((response.status != 200).then_some(response.body))
     }
 
-    /// Spreads tubes over the groups, and adds those that show best what several groups promise. What a history has
-    /// to know of it.
+    /// Distributes the workload's tubes and managed queues over the groups, and adds probe tubes that test the
+    /// invariants of sharding.
     ///
-    /// # Errors
-    ///
-    /// A tube can't be placed.
+    /// Returns the layout and the probe tubes for the history's header. With a single group, it does nothing and both
+    /// are empty.
     pub fn distribute_tubes(
         &self,
         tubes: &[TubeName],
@@ -131,7 +129,7 @@ impl Cluster {
             .flat_map(|tubes| tubes.iter().enumerate());
         for (number, tube) in numbered {
             let group = number % count;
-            // The first owns whatever nobody placed.
+            // Group 0 owns every tube that is not assigned elsewhere.
             if group > 0
                 && let Some(reason) =
                     self.assign_tube(self.members[group][0], tube.as_str(), group)?
@@ -146,7 +144,8 @@ impl Cluster {
                 bail!("cannot place {pattern} in group {group}: {reason}");
             }
         }
-        // One has its job in the first group, the other in the last.
+        // A probe client keeps a job in the first tube of its list. Reversing one list tests this in the last group as
+        // well as in the first.
         never_empty[1].reverse();
         let [waited, kept] = probes;
         let probes = ProbeTubes {

@@ -1,3 +1,9 @@
+//! TCP proxies between the nodes, which can delay, throttle and reset peer connections.
+//!
+//! Each node's host name resolves to a proxy, which identifies the calling node by its source address. The proxy
+//! connects to the called node from an address reserved for the caller, so that packet filters can still tell the nodes
+//! apart.
+
 use std::{
     net::SocketAddr,
     sync::{
@@ -19,48 +25,49 @@ use trellis_testkit::network::{Network, PEER_PORT};
 
 use super::{PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET, host};
 
-/// Pieces of a stream that are on their way at once; a slow link pushes back beyond that.
+/// The number of chunks buffered per direction of a connection. Beyond that, a slow link applies backpressure.
 const CHUNKS_MAX: usize = 64;
 
-/// Bytes of a piece at most.
+/// The maximum size of a chunk, which is the result of one read.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// How a link between two nodes behaves, in both directions.
+/// The delay and bandwidth of the link between two nodes, in both directions. The default adds no delay and has no
+/// limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkSettings {
-    /// What every piece is late at least.
+    /// The minimum delay of each chunk.
     pub delay: Duration,
-    /// What it may be late beyond that; drawn for each piece, order is kept.
+    /// The maximum additional delay, chosen at random for each chunk. Chunks are not reordered.
     pub jitter: Duration,
-    /// How much gets through; `None` as much as there is.
+    /// The bandwidth limit of each direction of each connection. `None` means unlimited.
     pub bytes_per_second: Option<u64>,
 }
 
-/// Proxies in front of all peer ports. Who calls is known by the address it calls from; the call
-/// goes on from an address that stands for it, so that packet filters still tell nodes apart.
+/// The proxies in front of all peer ports, and the runtime on which they run.
 pub struct Links {
     runtime: Runtime,
     state: Arc<ProxyState>,
 }
 
 struct ProxyState {
-    /// By caller and called.
+    /// Indexed by the calling node, then by the called node.
     links: Vec<Vec<Link>>,
-    /// Where each node listens now.
+    /// The last byte of the address on which each node currently listens for peers.
     peer_hosts: Vec<AtomicU8>,
+    /// The first three bytes of all addresses.
     subnet: [u8; 3],
 }
 
 struct Link {
     settings: watch::Sender<LinkSettings>,
-    /// Counts up; each live stream that sees it change is cut.
+    /// Incrementing this resets all open connections of the link.
     reset_count: watch::Sender<u64>,
     bytes: AtomicU64,
     streams: AtomicU64,
 }
 
 impl Links {
-    /// Listens in front of `nodes` peer ports.
+    /// Starts a proxy for the peer port of each of `node_count` nodes.
     pub(super) fn start(network: &Network, node_count: usize) -> Result<Self> {
         let link = || Link {
             settings: watch::Sender::default(),
@@ -92,12 +99,12 @@ impl Links {
         Ok(Self { runtime, state })
     }
 
-    /// From now on the node listens at another host.
+    /// Forwards new connections for `node` to the address whose last byte is `host`.
     pub(super) fn set_peer_host(&self, node: usize, host: u8) {
         self.state.peer_hosts[node].store(host, Ordering::Relaxed);
     }
 
-    /// From now on the link between two nodes behaves so, whoever called whom.
+    /// Changes the link between two nodes, for existing and new connections from either side.
     pub fn set(&self, one: usize, other: usize, settings: LinkSettings) {
         for (caller, callee) in [(one, other), (other, one)] {
             self.state.links[caller][callee]
@@ -106,7 +113,7 @@ impl Links {
         }
     }
 
-    /// Breaks all streams between two nodes; new ones can be made. How many there were.
+    /// Resets all open connections between two nodes and returns their number. The nodes can reconnect at once.
     pub fn reset_streams(&self, one: usize, other: usize) -> u64 {
         let mut streams = 0;
         for (caller, callee) in [(one, other), (other, one)] {
@@ -117,7 +124,7 @@ impl Links {
         streams
     }
 
-    /// Bytes that went between two nodes so far.
+    /// Returns the total number of bytes forwarded between two nodes, in both directions.
     pub fn bytes(&self, one: usize, other: usize) -> u64 {
         let bytes_of = |caller: usize, callee: usize| {
             self.state.links[caller][callee]
@@ -130,7 +137,7 @@ impl Links {
 
 impl Drop for Links {
     fn drop(&mut self) {
-        // Streams end with the tasks that carry them.
+        // Shutting down the runtime drops its tasks, which closes their connections.
         let placeholder = tokio::runtime::Builder::new_current_thread().build();
         if let Ok(empty_runtime) = placeholder {
             std::mem::replace(&mut self.runtime, empty_runtime).shutdown_background();
@@ -144,7 +151,7 @@ impl ProxyState {
         SocketAddr::from(([a, b, c, host], port))
     }
 
-    /// The node whose place has this address.
+    /// Returns the node whose host has this IP address.
     fn node_for_address(&self, address: SocketAddr) -> Option<usize> {
         let nodes = self.links.len();
         (0..nodes).find(|node| self.socket_address(host(*node), 0).ip() == address.ip())
@@ -164,7 +171,7 @@ async fn accept(listener: TcpListener, callee: usize, state: Arc<ProxyState>) {
     }
 }
 
-/// Carries one stream until either side ends it or the link is cut.
+/// Proxies one connection until a direction ends or the link is reset.
 async fn proxy_stream(stream: TcpStream, caller: usize, callee: usize, state: Arc<ProxyState>) {
     let upstream = async {
         let socket = TcpSocket::new_v4()?;
@@ -173,7 +180,7 @@ async fn proxy_stream(stream: TcpStream, caller: usize, callee: usize, state: Ar
         let target = state.socket_address(target, PEER_PORT);
         socket.connect(target).await
     };
-    // A refused call is refused here by closing: the caller sees a reset, as it would there.
+    // If the target is unreachable, reset the caller's connection, much as a refused connection would be.
     let Ok(Ok(upstream)) = tokio::time::timeout(Duration::from_secs(5), upstream).await else {
         let _ = stream.set_zero_linger();
         return;
@@ -194,7 +201,7 @@ async fn proxy_stream(stream: TcpStream, caller: usize, callee: usize, state: Ar
     link.streams.fetch_sub(1, Ordering::Relaxed);
 }
 
-/// One direction: read, wait as long as the link demands, write.
+/// Copies one direction of a connection, applying the link's delay and bandwidth limit.
 async fn forward(mut from: tcp::OwnedReadHalf, mut to: tcp::OwnedWriteHalf, link: &Link) {
     let (send, mut receive) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
     let read = async {
@@ -229,6 +236,6 @@ async fn forward(mut from: tcp::OwnedReadHalf, mut to: tcp::OwnedWriteHalf, link
             link.bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         }
     };
-    // When the reader has seen the end, what it has read is still written.
+    // The writer continues after the reader has reached the end, so that buffered chunks are still delivered.
     tokio::join!(read, write);
 }

@@ -1,4 +1,11 @@
-//! The place where things are broken.
+//! The cluster under test: server processes, and the networks, disks and clocks in which nemeses inject faults.
+//!
+//! Each node runs on its own *host*, which is a network namespace. A group has four hosts: three for its initial
+//! members and a spare one for a node that joins. Nodes are identified by their index across all groups. [`Setup`] adds
+//! optional parts, such as proxies between the nodes.
+//!
+//! In a sharded cluster, methods such as [`Cluster::members`] and [`Cluster::current_leader`] refer to the *current
+//! group*. The runner selects it before it calls a nemesis, so that most nemeses need not know about groups.
 
 mod api;
 mod balancer;
@@ -35,44 +42,45 @@ use clock::FakeClock;
 use links::Links;
 use volume::Volume;
 
-/// Members of a group's first boot.
+/// The number of members with which a group is bootstrapped.
 pub(crate) const INITIAL_MEMBERS: usize = 3;
 
-/// Places for nodes of a group: the members, and one that may join.
+/// One host for each initial member, and one for a node that joins later.
 const HOSTS_PER_GROUP: usize = INITIAL_MEMBERS + 1;
 
-/// How long a cluster may take until all its nodes are ready.
+/// How long a group may take until all its members are ready.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The load balancer's place.
+/// The last byte of the load balancer's IP address.
 const BALANCER_HOST: u8 = 200;
-/// Added to a node's host: the proxy in front of its peer port.
+/// Added to the last byte of a node's address to get the address on which the proxy for its peer port listens.
 const PROXY_LISTEN_OFFSET: u8 = 100;
-/// Added to a node's host: the proxy where it calls others on that node's behalf.
+/// Added to the last byte of a node's address to get the source address from which the proxy connects on that node's
+/// behalf.
 const PROXY_SOURCE_OFFSET: u8 = 150;
 
-/// What a story needs besides nodes.
+/// The optional parts of the test environment that a scenario needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Setup {
-    /// Nodes reach each other through proxies of ours, which can be slow.
+    /// Nodes reach each other through proxies that can delay, throttle and reset connections.
     pub proxied: bool,
-    /// Clients connect through HAProxy, besides to the nodes themselves.
+    /// Clients connect through HAProxy as well as directly to the nodes.
     pub load_balanced: bool,
-    /// Each node has a wall clock that can be set.
+    /// Each node has a wall clock that can be changed.
     pub fake_clocks: bool,
-    /// Each node's data is on a small file system of its own.
+    /// Each node's data directory is on its own small file system, which can be filled up.
     pub small_volumes: bool,
-    /// Each node's data is on a disk that fails, lies and forgets on command. Not with `volumes`.
+    /// Each node's data directory is on a FUSE file system that injects faults. This cannot be combined with
+    /// `small_volumes`.
     pub faulty_disks: bool,
-    /// Two groups of nodes share their tubes.
+    /// The cluster has two groups, between which the tubes are divided.
     pub sharded: bool,
 }
 
 impl Setup {
-    /// Everything that either of two needs.
+    /// Returns a setup with all the parts that `self` or `other` needs.
     pub fn union(self, other: Self) -> Self {
         Self {
             proxied: self.proxied || other.proxied,
@@ -85,9 +93,9 @@ impl Setup {
     }
 }
 
-/// Nodes in places of their own, and all that is around them.
+/// The server processes of one run, and their environment.
 pub struct Cluster {
-    // Dropped in this order: first what runs in the places, then the places, then the disks.
+    // Fields are dropped in order: the clients and processes first, then the network, then the disks.
     workload: Option<Recording>,
     nodes: Vec<NodeProcess>,
     balancer: Option<Balancer>,
@@ -99,26 +107,23 @@ pub struct Cluster {
     work_dir: TempDir,
     setup: Setup,
     binary: PathBuf,
-    /// Which nodes of each group are members and should be ready.
+    /// For each group, the nodes that are members and are expected to be ready when no fault is active.
     members: Vec<Vec<usize>>,
-    /// The group whose nodes a nemesis sees.
+    /// The group that nemeses currently act on.
     current_group: usize,
     frozen: Vec<usize>,
-    /// Nodes whose disks were damaged: whoever runs them starts them again, and rebuilds them if
-    /// they say so.
+    /// The nodes whose files were corrupted. Waiting for readiness restarts them if they exit, and rebuilds them if
+    /// they are quarantined.
     damaged: Vec<usize>,
-    /// Nodes that a fault which is not over concerns.
+    /// The nodes that the faults of the current step affect.
     affected: Vec<usize>,
-    /// The last byte of the address at which each node listens for peers.
+    /// The last byte of the address on which each node listens for peers.
     peer_hosts: Vec<u8>,
 }
 
 impl Cluster {
-    /// Makes the place, starts three nodes of each group and waits until all of them are ready.
-    ///
-    /// # Errors
-    ///
-    /// Something can't be made here, or the cluster does not form in time.
+    /// Creates the environment, starts three nodes per group, waits until they are ready, and joins the groups into one
+    /// cluster.
     pub fn launch(binary: &Path, setup: Setup) -> Result<Self> {
         let dir = TempDir::with_prefix("trellis-chaos-")?;
         let network = Network::create()?;
@@ -224,7 +229,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes every place know under which address every node is reached.
+    /// Makes each node's host name resolve on every host, to the node's proxy if there is one, and otherwise to its
+    /// peer address.
     fn publish_host_names(&self) -> Result<()> {
         let host_count = self.peer_hosts.len();
         let names: Vec<(String, Ipv4Addr)> = (0..host_count)
@@ -244,7 +250,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Where clients connect.
+    /// Returns the addresses for the workload's clients: those of all nodes, including spare ones, and that of the load
+    /// balancer if there is one.
     pub fn addresses(&self) -> Vec<NodeAddress> {
         let mut addresses: Vec<_> = (0..self.nodes.len())
             .map(|node| NodeAddress {
@@ -263,59 +270,45 @@ impl Cluster {
         addresses
     }
 
-    /// From now on what happens to nodes is recorded there.
+    /// Attaches the workload. From now on, node starts and exits are recorded in its history.
     pub fn set_workload(&mut self, workload: Recording) {
         self.workload = Some(workload);
     }
 
-    /// The load, if there is one.
     pub fn workload(&self) -> Option<&Recording> {
         self.workload.as_ref()
     }
 
-    /// The load, to be stopped.
     pub fn workload_mut(&mut self) -> Option<&mut Recording> {
         self.workload.as_mut()
     }
 
-    /// The places.
+    /// Returns the network that connects the hosts.
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// The file system of a node.
-    ///
-    /// # Errors
-    ///
-    /// The story has none.
+    /// Returns the node's small volume. Fails unless the setup has `small_volumes`.
     pub fn volume(&self, node: usize) -> Result<&Volume> {
         self.volumes.get(node).context("this story has no volumes")
     }
 
-    /// The disk of a node that takes orders.
-    ///
-    /// # Errors
-    ///
-    /// The story has none.
+    /// Returns the node's faulty file system. Fails unless the setup has `faulty_disks`.
     pub fn disk(&self, node: usize) -> Result<&Mount> {
         self.disks.get(node).context("this story has no such disks")
     }
 
-    /// The proxies between nodes.
-    ///
-    /// # Errors
-    ///
-    /// The story has none.
+    /// Returns the proxies between the nodes. Fails unless the setup is `proxied`.
     pub fn links(&self) -> Result<&Links> {
         self.links.as_ref().context("this story has no proxies")
     }
 
-    /// All nodes that should be ready when nothing is broken, of the group that a nemesis sees.
+    /// Returns the members of the current group, whether or not they are running.
     pub fn members(&self) -> &[usize] {
         &self.members[self.current_group]
     }
 
-    /// Counts a node among the members of its group from now on, or no longer.
+    /// Adds the node to the expected members of its group, or removes it. This does not change the Raft membership.
     pub fn set_member(&mut self, node: usize, is_member: bool) {
         let members = &mut self.members[node / HOSTS_PER_GROUP];
         members.retain(|member| *member != node);
@@ -325,7 +318,7 @@ impl Cluster {
         }
     }
 
-    /// Places that belong to no member now.
+    /// Returns the nodes that are not currently members of any group.
     pub fn non_members(&self) -> Vec<usize> {
         let members = self.all_members();
         (0..self.nodes.len())
@@ -333,26 +326,21 @@ impl Cluster {
             .collect()
     }
 
-    /// A node's process.
+    /// Returns the node's process.
     pub fn node(&mut self, node: usize) -> &mut NodeProcess {
         &mut self.nodes[node]
     }
 
-    /// A node's data folder.
     pub fn data_dir(&mut self, node: usize) -> PathBuf {
         self.nodes[node].launch.data_dir.clone()
     }
 
-    /// A folder for whatever a nemesis has to put away.
+    /// Returns the run's temporary directory, in which a nemesis can store files.
     pub fn work_dir(&self) -> &Path {
         self.work_dir.path()
     }
 
-    /// kill -9; the process is gone and its port is refused.
-    ///
-    /// # Errors
-    ///
-    /// It had no process, or does not go.
+    /// Kills the node with SIGKILL, waits until its process has exited, and records that in the history.
     pub fn kill(&mut self, node: usize) -> Result<()> {
         self.nodes[node].kill()?;
         self.frozen.retain(|frozen| *frozen != node);
@@ -360,34 +348,29 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node's process again.
-    ///
-    /// # Errors
-    ///
-    /// It runs already.
+    /// Starts a stopped node and records that in the history. It does not wait for the node to become ready.
     pub fn start(&mut self, node: usize) -> Result<()> {
         self.nodes[node].start()?;
         self.record_event(node, NodeEvent::Started);
         Ok(())
     }
 
-    /// A fault begins that concerns these nodes.
+    /// Records that a fault of the current step affects these nodes.
     pub fn mark_affected(&mut self, nodes: &[usize]) {
         self.affected.extend(nodes);
     }
 
-    /// All faults are over.
+    /// Forgets which nodes were affected. The runner calls this at the start of each step.
     pub fn clear_affected(&mut self) {
         self.affected.clear();
     }
 
-    /// Whether, without `node`, each group has a majority that no fault concerns.
+    /// Returns whether each group would still have a majority of unaffected members if `node` failed too.
     pub fn has_majority_without(&self, node: usize) -> bool {
         self.each_group_has_majority(|other| other != node && !self.affected.contains(&other))
     }
 
-    /// Whether each group has a majority that no fault concerns. Two faults at two of three nodes leave none,
-    /// though each of them would.
+    /// Returns whether each group has a majority of members that no fault affects.
     pub fn has_unaffected_majority(&self) -> bool {
         self.each_group_has_majority(|node| !self.affected.contains(&node))
     }
@@ -397,11 +380,7 @@ impl Cluster {
         groups.all(|group| group.iter().filter(|node| predicate(**node)).count() > group.len() / 2)
     }
 
-    /// SIGSTOP, seen in the process' state.
-    ///
-    /// # Errors
-    ///
-    /// There is no process, or it goes on.
+    /// Sends SIGSTOP to the node, and waits until `/proc` shows that its process has stopped.
     pub fn freeze(&mut self, node: usize) -> Result<()> {
         self.nodes[node].signal(Signal::STOP)?;
         self.frozen.push(node);
@@ -419,21 +398,14 @@ impl Cluster {
         })
     }
 
-    /// SIGCONT.
-    ///
-    /// # Errors
-    ///
-    /// There is no process.
+    /// Resumes a frozen node with SIGCONT.
     pub fn thaw(&mut self, node: usize) -> Result<()> {
         self.frozen.retain(|frozen| *frozen != node);
         Ok(self.nodes[node].signal(Signal::CONT)?)
     }
 
-    /// Moves a node's peer port to another address; its name follows. Counts from its next start.
-    ///
-    /// # Errors
-    ///
-    /// The address is taken.
+    /// Gives the node a new peer IP address and makes its host name lead there. The node listens on it from its next
+    /// start.
     pub fn move_peer_address(&mut self, node: usize) -> Result<()> {
         let new_host = self.peer_hosts[node] + 20;
         self.network.add_address(host(node), new_host)?;
@@ -448,7 +420,8 @@ impl Cluster {
         self.publish_host_names()
     }
 
-    /// All addresses from which packets of a node come, and to which others send for it.
+    /// Returns all IP addresses that the node's peer traffic can use, including those of its proxy. A partition must
+    /// filter all of them.
     pub fn peer_ips(&self, node: usize) -> Vec<Ipv4Addr> {
         let mut hosts = vec![host(node)];
         if self.peer_hosts[node] != host(node) {
@@ -466,7 +439,7 @@ impl Cluster {
             .collect()
     }
 
-    /// All addresses from which clients come.
+    /// Returns the source IP addresses of client connections, including that of the load balancer.
     pub fn client_ips(&self) -> Vec<Ipv4Addr> {
         let mut ips = vec![self.network.root_address()];
         if self.balancer.is_some() {
@@ -475,23 +448,19 @@ impl Cluster {
         ips
     }
 
-    /// From now on the node may find its folder damaged at any time.
+    /// Records that the node's files were corrupted, which it may detect at any later time.
     pub fn mark_damaged(&mut self, node: usize) {
         self.damaged.push(node);
     }
 
-    /// Records what became of a node.
+    /// Records a node event in the history, if a workload is attached.
     pub fn record_event(&self, node: usize, event: NodeEvent) {
         if let Some(workload) = &self.workload {
             workload.record_node_event(&node_name(node), event);
         }
     }
 
-    /// Copies every node's log into `to`.
-    ///
-    /// # Errors
-    ///
-    /// As the file system has it.
+    /// Copies the logs of the nodes and of the load balancer into `destination`.
     pub fn copy_logs(&self, destination: &Path) -> Result<()> {
         fs::create_dir_all(destination)?;
         for entry in fs::read_dir(self.work_dir.path())? {
@@ -506,40 +475,37 @@ impl Cluster {
     }
 }
 
-/// The program of disks that take orders: it lies where this one does.
+/// Finds `trellis-chaos-disk` in the directory of the running executable or in its parent.
 fn disk_program() -> Result<PathBuf> {
     let current_exe = std::env::current_exe()?;
     let dir = current_exe.parent().context("a program is in a folder")?;
-    // A test lies one folder deeper.
+    // Cargo puts test executables one level deeper than binaries.
     let search_dirs = [dir.to_owned(), dir.join("..")];
     let programs = search_dirs.map(|search_dir| search_dir.join("trellis-chaos-disk"));
     let found = programs.into_iter().find(|program| program.is_file());
     found.with_context(|| format!("no trellis-chaos-disk beside {}", current_exe.display()))
 }
 
-/// What the history calls the load balancer.
+/// The load balancer's name in the history.
 pub(crate) const BALANCER_NAME: &str = "haproxy";
 
-/// A node's name.
+/// Returns the name that the node has in the cluster and in the history.
 pub(crate) fn node_name(node: usize) -> String {
     format!("node-{node}")
 }
 
-/// A node's peer address, by name.
+/// Returns the node's peer address as `hostname:port`.
 pub(crate) fn peer_address(node: usize) -> String {
     format!("node-{node}.trellis.test:{PEER_PORT}")
 }
 
-/// The last byte of the address of a node's place.
+/// Returns the last byte of the IP address of the node's host.
 pub(crate) fn host(node: usize) -> u8 {
     u8::try_from(node + 1).unwrap_or(u8::MAX)
 }
 
-/// Looks until it is so.
-///
-/// # Errors
-///
-/// It is not so within `bound`; the last look's words are included.
+/// Calls `attempt` until it succeeds, and returns its value. After `timeout`, it returns the latest error with
+/// `description` as context.
 pub(crate) fn wait_until<T>(
     timeout: Duration,
     description: &str,

@@ -1,3 +1,5 @@
+//! Queries the nodes' admin ports to find leaders, and waits for readiness and for equal digests.
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
@@ -8,19 +10,14 @@ use trellis_testkit::admin::{HttpResponse, http_request};
 
 use super::{Cluster, node_name, wait_until};
 
-/// How long a node may take to tell where it stands. A busy machine is slow, a dead node refuses.
+/// The timeout of a status request. It allows for a busy machine; a dead node refuses the connection at once.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long there may be no leader while a majority lives and hears each other.
+/// How long a connected majority may take to elect a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where nodes stand, asked of themselves.
 impl Cluster {
-    /// What a node says of itself.
-    ///
-    /// # Errors
-    ///
-    /// It does not answer.
+    /// Returns the node's response to `GET /v1/status`.
     pub fn status(&self, node: usize) -> Result<Value> {
         let response = http_request(
             self.nodes[node].launch.admin,
@@ -32,11 +29,8 @@ impl Cluster {
         Ok(serde_json::from_str(&response.body)?)
     }
 
-    /// Asks the admin port of a node for a change, as the command line does.
-    ///
-    /// # Errors
-    ///
-    /// It does not answer within `patience`.
+    /// Sends a request to the node's admin port, as the CLI does. An HTTP error status is returned as a response, not
+    /// as an error.
     pub fn admin_request(
         &self,
         node: usize,
@@ -49,7 +43,7 @@ impl Cluster {
         Ok(http_request(admin, method, path, body, timeout)?)
     }
 
-    /// Whether a node says that it is ready.
+    /// Returns whether the node passes its readiness probe.
     pub fn is_ready(&self, node: usize) -> bool {
         let response = http_request(
             self.nodes[node].launch.admin,
@@ -61,14 +55,15 @@ impl Cluster {
         response.is_ok_and(|response| response.status == 200)
     }
 
-    /// Members whose processes live and are not frozen.
+    /// Returns the members of the current group whose processes are running and not frozen.
     pub fn running_members(&mut self) -> Vec<usize> {
         let members = self.members().to_vec();
         let is_running = |node: &usize| !self.frozen.contains(node) && self.nodes[*node].is_alive();
         members.into_iter().filter(is_running).collect()
     }
 
-    /// Who leads, as that node itself says, and the term.
+    /// Returns the running member that claims to lead the current group, and its term. If several do, the highest term
+    /// wins.
     pub fn current_leader(&mut self) -> Option<(usize, u64)> {
         let running = self.running_members();
         let claims = running.into_iter().filter_map(|node| {
@@ -79,22 +74,14 @@ impl Cluster {
         claims.max_by_key(|claim| claim.1)
     }
 
-    /// Waits for a leader.
-    ///
-    /// # Errors
-    ///
-    /// There is none within half a minute.
+    /// Waits up to [`LEADER_TIMEOUT`] for the current group to have a leader, and returns it.
     pub fn wait_for_leader(&mut self) -> Result<usize> {
         wait_until(LEADER_TIMEOUT, "somebody leads", || {
             Ok(self.current_leader().context("nobody does")?.0)
         })
     }
 
-    /// The leader, or if there is none just now any node that lives.
-    ///
-    /// # Errors
-    ///
-    /// None lives.
+    /// Returns the current group's leader, or a random running member if there is no leader at the moment.
     pub fn leader_or_any(&mut self, random: &mut StdRng) -> Result<usize> {
         if let Some((leader, _)) = self.current_leader() {
             return Ok(leader);
@@ -106,11 +93,7 @@ impl Cluster {
         Ok(running[random.random_range(0..running.len())])
     }
 
-    /// A member that lives and does not lead.
-    ///
-    /// # Errors
-    ///
-    /// There is none.
+    /// Returns a random running member of the current group that is not the leader.
     pub fn random_follower(&mut self, random: &mut StdRng) -> Result<usize> {
         let leader = self.current_leader().map(|claim| claim.0);
         let mut followers = self.running_members();
@@ -121,11 +104,7 @@ impl Cluster {
         Ok(followers[random.random_range(0..followers.len())])
     }
 
-    /// Waits until another than `before` leads.
-    ///
-    /// # Errors
-    ///
-    /// Nobody else does within half a minute.
+    /// Waits up to [`LEADER_TIMEOUT`] until a node other than `old_leader` leads the current group, and returns it.
     pub fn wait_for_new_leader(&mut self, old_leader: usize) -> Result<usize> {
         wait_until(LEADER_TIMEOUT, "another one leads", || {
             match self.current_leader() {
@@ -135,11 +114,13 @@ impl Cluster {
         })
     }
 
-    /// Waits until all members are ready, and the leader of each group sees each of its own present and voting.
+    /// Waits until all members of all groups are ready, and each leader reports exactly the expected number of members,
+    /// all of them live voters. Returns the time that took.
     ///
     /// # Errors
     ///
-    /// It is not so within `bound`: who is not, and the end of its log.
+    /// Fails if a group takes longer than `timeout`. The error includes the log tails of its members that are not
+    /// ready.
     pub fn wait_until_ready(&mut self, timeout: Duration) -> Result<Duration> {
         let start = Instant::now();
         self.for_each_group(|cluster| cluster.wait_until_group_ready(timeout))?;
@@ -193,7 +174,8 @@ impl Cluster {
         }
     }
 
-    /// What a supervisor and an operator do for a node whose folder may be damaged.
+    /// Acts as the supervisor and operator of a damaged node: restarts it if it has exited, and rebuilds it if it is
+    /// quarantined.
     fn restart_or_rebuild(&mut self, node: usize) -> Result<()> {
         if !self.nodes[node].is_alive() {
             let code = self.nodes[node].exit_code();
@@ -204,7 +186,7 @@ impl Cluster {
         let status = self.status(node)?;
         if let Some(reason) = status["quarantined"].as_str() {
             let response = self.admin_request(node, "POST", "/v1/rebuild", "{}", STATUS_TIMEOUT)?;
-            // Asked a second time it has nothing left to move aside.
+            // A repeated request is refused, because the data has already been moved aside.
             if response.status == 200 {
                 println!("    {} is quarantined: {reason}; rebuilt", node_name(node));
             }
@@ -212,11 +194,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until all members of a group have the same digest at the same applied index.
-    ///
-    /// # Errors
-    ///
-    /// They have not within `bound`.
+    /// Waits until the members of each group report the same digest at the same log index. Returns the digests as text.
     pub fn wait_for_equal_digests(&mut self, timeout: Duration) -> Result<String> {
         let digests = self.for_each_group(|cluster| cluster.wait_for_group_digest(timeout))?;
         Ok(digests.join(", "))

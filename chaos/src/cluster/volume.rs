@@ -1,3 +1,5 @@
+//! Small ext4 file systems that can be filled up, for faults that exhaust disk space.
+
 use std::{
     fs,
     io::Write as _,
@@ -7,17 +9,17 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-/// Room on a node's file system. Its mark for "low on disk" is a tenth of that.
+/// The size of a volume. At this size, a node's default threshold for low disk space is a tenth of the file system.
 const VOLUME_BYTES: u64 = 640 << 20;
 
-/// A small file system of a node's own, in a file. Unmounted when dropped.
+/// An ext4 file system for one node, mounted from an image file. Dropping this unmounts it.
 #[derive(Debug)]
 pub struct Volume {
     mounted_at: PathBuf,
 }
 
 impl Volume {
-    /// Makes one under `base` and mounts it.
+    /// Creates the image file next to `base`, formats it, and mounts it at `base`.
     pub(super) fn create(base: &Path) -> Result<Self> {
         let image = base.with_extension("img");
         fs::File::create(&image)?.set_len(VOLUME_BYTES)?;
@@ -34,34 +36,24 @@ impl Volume {
         })
     }
 
-    /// Where it is.
     pub fn mounted_at(&self) -> &Path {
         &self.mounted_at
     }
 
-    /// Free bytes.
-    ///
-    /// # Errors
-    ///
-    /// As the system has it.
     pub fn free_bytes(&self) -> Result<u64> {
         let stats = rustix::fs::statvfs(&self.mounted_at)?;
         Ok(stats.f_bavail * stats.f_frsize)
     }
 
-    /// Takes room away until about `left` bytes are free; with 0, until nothing more can be
-    /// written.
-    ///
-    /// # Errors
-    ///
-    /// Another failure than a full disk.
+    /// Grows a ballast file until about `target_free` bytes are free. With 0, it writes until the file system is
+    /// completely full.
     pub fn fill(&self, target_free: u64) -> Result<()> {
         let mut ballast = fs::File::options()
             .create(true)
             .append(true)
             .open(self.ballast_path())?;
         let block = vec![0xA5; 64 << 10];
-        // Sizes fall, so that the last byte is found, too.
+        // Use ever smaller writes, to fill even the last bytes.
         for size in [block.len(), 4096, 512, 1] {
             while self.free_bytes()? > target_free || target_free == 0 {
                 match ballast.write_all(&block[..size]) {
@@ -74,11 +66,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Gives the room back.
-    ///
-    /// # Errors
-    ///
-    /// As the system has it.
+    /// Frees the space that [`Self::fill`] has taken.
     pub fn remove_ballast(&self) -> Result<()> {
         Ok(fs::remove_file(self.ballast_path())?)
     }
@@ -90,7 +78,7 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // A process that dies may hold it for a moment; the kernel then ends it later.
+        // Unmount lazily, because a dying process may still have files open.
         let mount_point = self.mounted_at.display().to_string();
         let _ = run("umount", &["-l", &mount_point]);
     }

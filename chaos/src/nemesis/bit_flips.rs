@@ -1,3 +1,5 @@
+//! The nemesis that flips a bit in one of a node's files.
+
 use std::{
     fs,
     os::unix::fs::FileExt as _,
@@ -11,10 +13,10 @@ use rand::{RngExt, rngs::StdRng, seq::IndexedRandom as _};
 use super::{InjectedFault, Nemesis, files::list_files};
 use crate::cluster::{Cluster, READY_TIMEOUT, node_name, wait_until};
 
-/// How long making a snapshot may take.
+/// How long a node may take to create a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Which files are hit.
+/// The part of the data directory in which a file is corrupted.
 #[derive(Clone, Copy, Debug)]
 enum FlipTarget {
     Log,
@@ -22,9 +24,8 @@ enum FlipTarget {
     Snapshot,
 }
 
-/// One bit of a file of a stopped node is turned over, somewhere in its middle. The node must be
-/// out, or as good as before; which of the two is told, and that it is never silently wrong is
-/// for the checker and the digests to say.
+/// Kills a follower and flips one bit in one of its files. The node must either detect the damage or be unaffected by
+/// it. The checker and the final comparison of digests would reveal silent corruption.
 #[derive(Debug)]
 pub(super) struct BitFlip {
     target: FlipTarget,
@@ -53,7 +54,7 @@ impl BitFlip {
         }
     }
 
-    /// A file that holds something, of those that the place has.
+    /// Chooses a random non-empty file in the target directory.
     fn pick_file(&self, data_dir: &Path, random: &mut StdRng) -> Result<PathBuf> {
         let dir = match self.target {
             FlipTarget::Log => "log",
@@ -63,7 +64,7 @@ impl BitFlip {
         let mut candidates = list_files(&data_dir.join(dir))?;
         candidates.retain(|file| {
             let file_name = file.file_name().unwrap_or_default().to_string_lossy();
-            // What RocksDB writes for people, and its lock, is read by nobody.
+            // Skip RocksDB's diagnostic logs, lock file and options files, whose contents the node does not depend on.
             let is_read = !file_name.starts_with("LOG")
                 && file_name != "LOCK"
                 && !file_name.starts_with("OPTIONS");
@@ -95,7 +96,7 @@ impl Nemesis for BitFlip {
         let file = self.pick_file(&data_dir, random)?;
         let handle = fs::File::options().read(true).write(true).open(&file)?;
         let length = handle.metadata()?.len();
-        // In the middle: a torn tail is another fault.
+        // Avoid both ends of the file. A torn write at the end is a different fault.
         let offset = random.random_range(length / 8..=(length * 7 / 8).min(length - 1));
         let mut byte = [0];
         handle.read_exact_at(&mut byte, offset)?;
@@ -115,7 +116,7 @@ impl Nemesis for BitFlip {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
-        // Whenever it finds the damage: it is started again, and rebuilt if it says that it must.
+        // The node may detect the damage at any later time, and must then be restarted or rebuilt.
         cluster.mark_damaged(node);
         cluster.start(node)?;
         cluster.wait_until_ready(READY_TIMEOUT).map(|_| ())

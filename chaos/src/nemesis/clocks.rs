@@ -1,3 +1,5 @@
+//! Nemeses that change the nodes' wall clocks.
+
 use std::{thread, time::Duration};
 
 use anyhow::Result;
@@ -6,10 +8,10 @@ use rand::{RngExt, rngs::StdRng};
 use super::{InjectedFault, Nemesis, OneShotNemesis};
 use crate::cluster::{Cluster, node_name};
 
-/// Ten minutes.
+/// How far the followers' clocks are set back or ahead: ten minutes, in seconds.
 const SKEW_S: i64 = 600;
 
-/// The leader's wall clock is stepped under load. Each step is read back from the node.
+/// Sets the leader's wall clock an hour ahead, then an hour behind, and then to the real time.
 #[derive(Debug)]
 pub(super) struct ClockSteps;
 
@@ -25,7 +27,7 @@ impl OneShotNemesis for ClockSteps {
     }
 }
 
-/// The leader dies, and whoever follows it has a wrong wall clock.
+/// Skews the followers' wall clocks and kills the leader, so that the new leader has a wrong clock.
 #[derive(Debug, Default)]
 pub(super) struct SkewedFailover {
     victim: Option<usize>,
@@ -59,7 +61,7 @@ impl Nemesis for SkewedFailover {
     }
 }
 
-/// A wall clock that jumps.
+/// Makes one node's wall clock jump back and forth between 30 s ahead and 30 s behind.
 #[derive(Debug, Default)]
 pub(super) struct ClockStrobe {
     node: Option<usize>,
@@ -92,7 +94,7 @@ impl Nemesis for ClockStrobe {
     }
 }
 
-/// As a virtual machine that was paused: the process stood still, the wall clock went on.
+/// Imitates a paused virtual machine: it freezes the leader and advances its wall clock by five minutes meanwhile.
 #[derive(Debug, Default)]
 pub(super) struct PausedMachine {
     node: Option<usize>,
@@ -115,7 +117,7 @@ impl Nemesis for PausedMachine {
             return Ok(());
         };
         cluster.thaw(node)?;
-        // It is seen to wake with the new time before that is taken back.
+        // Let the node run with the advanced clock before resetting it.
         cluster.set_clock(node, 300)?;
         thread::sleep(Duration::from_secs(2));
         cluster.set_clock(node, 0)

@@ -1,3 +1,5 @@
+//! Nemeses that fill up the nodes' volumes.
+
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -7,16 +9,16 @@ use trellis_checker::history::NodeEvent;
 use super::{InjectedFault, Nemesis};
 use crate::cluster::{Cluster, node_name, wait_until};
 
-/// The node says that its disk failed by this exit code.
+/// The exit code of a node whose write or sync has failed.
 const EXIT_DISK_FAILED: i32 = 74;
 
-/// Free bytes that are below the mark and yet enough to go on.
+/// An amount of free space that is below the threshold for low disk space, but enough for the node to keep running.
 const LOW_FREE_BYTES: u64 = 48 << 20;
 
-/// How long the cluster may take to see that a disk is low, or no longer.
+/// How long the cluster may take to notice that disks have become low or have recovered.
 const REACTION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Waits until the leader says that puts are refused, or that they are not.
+/// Waits until `puts_refused` in the leader's status equals `expected`.
 fn wait_for_puts_refused(cluster: &mut Cluster, expected: bool) -> Result<()> {
     wait_until(
         REACTION_TIMEOUT,
@@ -60,7 +62,7 @@ impl Nemesis for LowDiskSpace {
     }
 }
 
-/// A disk that is full before anybody could see it coming: the node must stop by itself.
+/// Fills a node's volume completely and without warning. The node must exit by itself.
 #[derive(Debug, Default)]
 pub(super) struct FullDisk {
     node: Option<usize>,
@@ -71,7 +73,7 @@ impl Nemesis for FullDisk {
         let node = cluster.leader_or_any(random)?;
         self.node = Some(node);
         let mut code = None;
-        // Room comes back when files are compacted; it is taken, too, until the node gives up.
+        // Compaction can free some space, so keep filling the volume until the node exits.
         wait_until(Duration::from_secs(40), "the node stops by itself", || {
             cluster.volume(node)?.fill(0)?;
             if cluster.node(node).is_alive() {

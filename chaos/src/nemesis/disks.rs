@@ -1,3 +1,5 @@
+//! Nemeses that use the faulty file system: failed, hanging and slow syncs, and power cuts.
+
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -8,13 +10,13 @@ use trellis_testkit::admin::http_request;
 use super::{InjectedFault, Nemesis};
 use crate::cluster::{Cluster, node_name, wait_until};
 
-/// How long a rule may wait for somebody to run into it.
+/// How long it may take for a fault rule to trigger, or for the node to exit because of it.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The node says that its disk failed by this exit code.
+/// The exit code of a node whose write or sync has failed.
 const EXIT_DISK_FAILED: i32 = 74;
 
-/// One fsync of the log fails, and the next would succeed: the node must not try.
+/// Makes one sync of a node's log fail. A retry would succeed, but the node must exit instead of trying.
 #[derive(Debug, Default)]
 pub(super) struct SyncFailure {
     node: Option<usize>,
@@ -53,7 +55,7 @@ impl Nemesis for SyncFailure {
     }
 }
 
-/// Every fsync of the leader's log hangs.
+/// Makes every sync of the leader's log hang. Another node must take over, and the old leader must exit.
 #[derive(Debug, Default)]
 pub(super) struct SyncHang {
     node: Option<usize>,
@@ -78,11 +80,11 @@ impl Nemesis for SyncHang {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
-        // The node gives up by itself 10 s after a sync began to hang. Its process can't go before
-        // the kernel has its answer, but nobody hears of it any more.
+        // The node stops 10 s after a sync began to hang. Its process cannot exit until the sync returns, but it no
+        // longer responds.
         wait_until(Duration::from_secs(30), "it gives up by itself", || {
             let admin = cluster.node(node).launch.admin;
-            // The kernel still accepts connections for it.
+            // The kernel still accepts connections on the node's port, so test with a whole request.
             match http_request(admin, "GET", "/livez", "", Duration::from_secs(2)) {
                 Ok(_) => bail!("{} still answers", node_name(node)),
                 Err(_) => Ok(()),
@@ -102,7 +104,7 @@ impl Nemesis for SyncHang {
     }
 }
 
-/// A follower's disk takes a hundred times its time.
+/// Makes a follower's writes and syncs take 100 times as long.
 #[derive(Debug, Default)]
 pub(super) struct SlowDisk {
     node: Option<usize>,
@@ -136,7 +138,7 @@ impl Nemesis for SlowDisk {
     }
 }
 
-/// The power of some nodes goes: the processes are gone, and what was not synced with them.
+/// Simulates a power cut on the disks of `count` random nodes, and kills their processes.
 #[derive(Debug)]
 pub(super) struct PowerCut {
     count: usize,
@@ -158,7 +160,7 @@ impl Nemesis for PowerCut {
         while victims.len() > self.count {
             victims.swap_remove(random.random_range(0..victims.len()));
         }
-        // Frozen first, so that none of them syncs what the others' deaths bring about.
+        // Freeze all victims first, so that none of them writes and syncs in reaction to another's death.
         for node in &victims {
             cluster.freeze(*node)?;
         }

@@ -1,3 +1,5 @@
+//! Nemeses that tamper with a stopped node's data directory: a stale copy, deletion, and a torn write.
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -13,13 +15,14 @@ use trellis_store::tamper::inject_torn_write;
 use super::{InjectedFault, Nemesis};
 use crate::cluster::{Cluster, node_name};
 
-/// "Belongs to another cluster, is stale or removed."
+/// The exit code of a node that must not use its data directory, for example because it is stale or belongs to a
+/// removed member.
 pub(super) const EXIT_FOREIGN_DIR: i32 = 76;
 
-/// How long a node may take to learn from the others that it must not take part.
+/// How long a node may take to learn from its peers that it must not participate, and to exit.
 pub(super) const REJECTION_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// All files under a folder, in order.
+/// Returns the paths of all files under `dir`, recursively and sorted.
 pub(super) fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut dirs = vec![dir.to_owned()];
@@ -48,7 +51,7 @@ fn copy_dir(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a started node has ended by itself because its folder must not be used.
+/// Waits until the node exits, and verifies that its exit code is [`EXIT_FOREIGN_DIR`].
 pub(super) fn wait_for_rejection(cluster: &mut Cluster, node: usize) -> Result<()> {
     cluster.node(node).wait_for_exit(REJECTION_TIMEOUT)?;
     cluster.record_event(node, NodeEvent::Killed);
@@ -63,8 +66,8 @@ pub(super) fn wait_for_rejection(cluster: &mut Cluster, node: usize) -> Result<(
     Ok(())
 }
 
-/// An older copy of a node's folder is put in its place. The node must not start with it; with an
-/// empty folder it may come back.
+/// Replaces a follower's data directory with an older copy. The node must refuse to run with it, and then rejoins with
+/// an empty directory.
 #[derive(Debug, Default)]
 pub(super) struct StaleDataDir {
     node: Option<usize>,
@@ -81,7 +84,7 @@ impl Nemesis for StaleDataDir {
         thread::sleep(Duration::from_secs(4));
         cluster.kill(node)?;
         fs::remove_dir_all(&data_dir)?;
-        // The node may have a disk of its own, from which nothing can be moved here and back.
+        // Copy instead of renaming, because the data directory may be on another file system.
         copy_dir(&copy_path, &data_dir)?;
         fs::remove_dir_all(&copy_path)?;
         cluster.start(node)?;
@@ -104,7 +107,7 @@ impl Nemesis for StaleDataDir {
     }
 }
 
-/// A node's folder is deleted. It comes back under a new id.
+/// Kills a node and deletes its data directory. The node must rejoin with a new ID.
 #[derive(Debug, Default)]
 pub(super) struct DeletedDataDir {
     node: Option<(usize, String)>,
@@ -142,8 +145,7 @@ impl Nemesis for DeletedDataDir {
     }
 }
 
-/// The log of a killed node gets some sectors of a further write at its end, as a power cut leaves
-/// them.
+/// Kills a follower and appends some of the sectors of an incomplete write to its log, as a power cut would.
 #[derive(Debug, Default)]
 pub(super) struct TornWrite {
     node: Option<usize>,
@@ -155,7 +157,7 @@ impl Nemesis for TornWrite {
         cluster.kill(node)?;
         let sectors = random.random_range(2..40);
         let mut written: Vec<bool> = (0..sectors).map(|_| random.random()).collect();
-        // Never all of them: that would be a write.
+        // Leave out at least one sector, or the write would be complete.
         written[random.random_range(0..sectors)] = false;
         inject_torn_write(&cluster.data_dir(node), &written)?;
         self.node = Some(node);

@@ -1,3 +1,5 @@
+//! The nemesis that freezes a node's process.
+
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -6,13 +8,13 @@ use rand::rngs::StdRng;
 use super::{InjectedFault, Nemesis};
 use crate::cluster::{Cluster, node_name};
 
-/// SIGSTOP of one node, SIGCONT at the end.
+/// Stops one node with SIGSTOP, and resumes it with SIGCONT.
 #[derive(Debug)]
 pub(super) struct Freeze {
     targets_leader: bool,
     seconds: u64,
     victim: Option<usize>,
-    /// With it frozen there is to be another leader: it led, and the two others are in touch.
+    /// Whether the frozen node was the leader and a majority is unaffected, so that another node must take over.
     expects_new_leader: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What only several groups have.
+//! Nemeses that need a cluster of several groups.
 
 use std::{
     thread,
@@ -12,19 +12,19 @@ use trellis_testkit::network::{Filter, Hook};
 use super::{InjectedFault, Nemesis, OneShotNemesis};
 use crate::cluster::{Cluster, MOVING_TUBE, host, node_name, wait_until};
 
-/// How long packets may take to run into a filter that is meant for them.
+/// How long it may take until the filters have dropped enough packets.
 const DROP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long it is watched who talks with nodes of other groups.
+/// How long [`KillBusiestNode`] counts the packets from other groups.
 const SAMPLE_TIME: Duration = Duration::from_secs(1);
 
-/// How often a tube moves.
+/// How many times [`MoveTube`] moves the tube.
 const MOVE_COUNT: usize = 6;
 
-/// How long it may take until a tube is empty at the moment in which it is to move.
+/// How long one move is retried. A move succeeds only at a moment when the tube is empty.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Lays a filter at each of `nodes` for whatever comes from `others`.
+/// Installs a filter on each of `nodes` that applies the iptables `target` to all packets from `sources`.
 fn install_filters(
     cluster: &Cluster,
     nodes: &[usize],
@@ -43,7 +43,7 @@ fn install_filters(
     Ok(nodes.iter().map(install).collect::<Result<_, _>>()?)
 }
 
-/// No packet gets from one group to another. Clients reach both.
+/// Drops all packets between the groups. Clients can still reach both.
 #[derive(Debug, Default)]
 pub(super) struct GroupPartition {
     filters: Vec<Filter>,
@@ -65,7 +65,7 @@ impl Nemesis for GroupPartition {
             }
             Ok(dropped)
         })?;
-        // No node of either is broken: each group goes on by itself.
+        // No node counts as affected, because each group keeps its majority.
         Ok(InjectedFault::new(
             [],
             format!("{dropped} packets dropped so far"),
@@ -80,12 +80,13 @@ impl Nemesis for GroupPartition {
     }
 
     fn duration(&self) -> Duration {
-        // Past the time after which who waits for the other group is told so.
+        // This exceeds the time after which a request that waits for the other group gets an error.
         Duration::from_secs(9)
     }
 }
 
-/// One group has no majority. What that delays in the other is for the checker (G9).
+/// Kills the leader and a follower of one group. The checker verifies that this delays only operations that involve
+/// that group (G9).
 #[derive(Debug, Default)]
 pub(super) struct KillMajority {
     victims: Vec<usize>,
@@ -114,7 +115,8 @@ impl Nemesis for KillMajority {
     }
 }
 
-/// The node that hears most from other groups' nodes: it has sessions of their clients.
+/// Kills the member of the current group that receives the most packets from other groups, because it holds sessions of
+/// their clients.
 #[derive(Debug, Default)]
 pub(super) struct KillBusiestNode {
     victim: Option<usize>,
@@ -150,7 +152,7 @@ impl Nemesis for KillBusiestNode {
     }
 }
 
-/// The tube moves to and fro. It can whenever it has no job at that moment; else nothing changes.
+/// Moves a tube back and forth between the groups. A move is refused while the tube has jobs, so each one is retried.
 #[derive(Debug)]
 pub(super) struct MoveTube;
 
@@ -162,7 +164,7 @@ impl OneShotNemesis for MoveTube {
             let deadline = Instant::now() + MOVE_TIMEOUT;
             loop {
                 let via_node = running[random.random_range(0..running.len())];
-                // It begins in group 0.
+                // The tube starts in group 0, so the first move is to group 1.
                 let reason = match cluster.assign_tube(via_node, MOVING_TUBE, (number + 1) % 2) {
                     Ok(None) => break,
                     Ok(Some(reason)) => reason,

@@ -1,3 +1,5 @@
+//! Nemeses that kill nodes with SIGKILL.
+
 use std::{thread, time::Duration};
 
 use anyhow::Result;
@@ -6,7 +8,7 @@ use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 use super::{InjectedFault, Nemesis, OneShotNemesis};
 use crate::cluster::{Cluster, node_name};
 
-/// kill -9 of one node; it is started again at the end.
+/// Kills the leader or a follower, and restarts it when the fault is healed.
 #[derive(Debug)]
 pub(super) struct Kill {
     targets_leader: bool,
@@ -51,7 +53,8 @@ impl Nemesis for Kill {
     }
 }
 
-/// Whoever leads is killed and started at once, while the one before still comes back.
+/// Kills and immediately restarts the leader five times, without waiting for the cluster to recover. If there is no
+/// leader, it kills a random node.
 #[derive(Debug, Default)]
 pub(super) struct RepeatedLeaderKill {
     victims: Vec<usize>,
@@ -75,7 +78,7 @@ impl OneShotNemesis for RepeatedLeaderKill {
     }
 }
 
-/// A follower is killed; while it catches up the leader is.
+/// Kills and restarts a follower, and then kills the leader while the follower is catching up.
 #[derive(Debug)]
 pub(super) struct KillFollowerThenLeader;
 
@@ -83,7 +86,7 @@ impl OneShotNemesis for KillFollowerThenLeader {
     fn run(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
         let follower = cluster.random_follower(random)?;
         cluster.kill(follower)?;
-        // Something to catch up with.
+        // Let the follower fall behind.
         thread::sleep(Duration::from_secs(3));
         let leader = cluster.wait_for_leader()?;
         cluster.start(follower)?;
@@ -100,7 +103,7 @@ impl OneShotNemesis for KillFollowerThenLeader {
     }
 }
 
-/// Several are killed at once and come back one by one, in any order.
+/// Kills `count` random nodes at once, and restarts them one by one in random order.
 #[derive(Debug)]
 pub(super) struct KillSeveral {
     count: usize,
@@ -140,7 +143,7 @@ impl Nemesis for KillSeveral {
     }
 
     fn duration(&self) -> Duration {
-        // With two of three gone the third has time to say so.
+        // With two of three nodes down, give the third enough time to report errors to its clients.
         Duration::from_secs(if self.count == 2 { 7 } else { 1 })
     }
 }

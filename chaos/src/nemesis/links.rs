@@ -1,3 +1,5 @@
+//! Nemeses that delay or reset peer connections through the proxies.
+
 use std::{
     thread,
     time::{Duration, Instant},
@@ -9,7 +11,7 @@ use rand::{RngExt, rngs::StdRng};
 use super::{InjectedFault, Nemesis, OneShotNemesis};
 use crate::cluster::{Cluster, LinkSettings};
 
-/// All links between nodes.
+/// Returns each unordered pair of members, across all groups.
 fn node_pairs(cluster: &Cluster) -> Vec<(usize, usize)> {
     let members = cluster.all_members();
     let all = members
@@ -18,7 +20,7 @@ fn node_pairs(cluster: &Cluster) -> Vec<(usize, usize)> {
     all.filter(|(one, other)| one < other).collect()
 }
 
-/// Delay and jitter on all links between nodes.
+/// Adds delay and jitter to all links between nodes.
 #[derive(Debug)]
 pub(super) struct LinkDelay;
 
@@ -38,7 +40,7 @@ impl Nemesis for LinkDelay {
         for (one, other) in &pairs {
             links.set(*one, *other, settings);
         }
-        // What went through from now on went late: nothing else carries it.
+        // Wait for traffic on the links, which shows that the nodes really use the delaying proxies.
         let deadline = Instant::now() + Duration::from_secs(5);
         while bytes() == bytes_before {
             if Instant::now() > deadline {
@@ -64,7 +66,7 @@ impl Nemesis for LinkDelay {
     }
 }
 
-/// All streams on a link are reset, on one link after the other.
+/// Resets all connections of a random link, eight times in a row.
 #[derive(Debug)]
 pub(super) struct LinkResets;
 

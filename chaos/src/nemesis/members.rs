@@ -1,3 +1,5 @@
+//! Nemeses that change the membership while another fault is active.
+
 use std::{
     fs,
     time::{Duration, Instant},
@@ -11,10 +13,10 @@ use trellis_testkit::network::{Filter, Hook};
 use super::{InjectedFault, Nemesis, files::wait_for_rejection};
 use crate::cluster::{Cluster, READY_TIMEOUT, host, node_name, peer_address, wait_until};
 
-/// How long one change of membership may take with a node dead.
+/// How long a membership change may take while a node is down.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Makes the node in that place start as one that joins.
+/// Changes the node's command line so that its next start joins the current group instead of bootstrapping.
 fn configure_to_join(cluster: &mut Cluster, node: usize) {
     let seeds: Vec<_> = cluster
         .members()
@@ -31,7 +33,7 @@ fn configure_to_join(cluster: &mut Cluster, node: usize) {
     ];
 }
 
-/// Removes a member by its name, asking again while the cluster says "not now".
+/// Removes a member by name, retrying until the cluster accepts or [`CHANGE_TIMEOUT`] has passed.
 fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> {
     let path = format!("/v1/members/{}?force={force}", node_name(node));
     let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -40,7 +42,7 @@ fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> 
             cluster.current_leader().context("nobody does")
         })?;
         let via_node = if leader == node {
-            // Whoever else: the request finds its way.
+            // Send the request to another node, which forwards it to the leader.
             let running = cluster.running_members();
             running
                 .into_iter()
@@ -53,7 +55,7 @@ fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> 
             cluster.admin_request(via_node, "DELETE", &path, "", Duration::from_secs(65));
         match response {
             Ok(response) if response.status == 200 => break,
-            // An earlier request was told nothing, and yet had its way.
+            // An earlier attempt succeeded although it got no successful response.
             Ok(response) if response.body.contains("no member has the name") => break,
             other if Instant::now() > deadline => bail!("{path}: {other:?}"),
             _ => std::thread::sleep(Duration::from_millis(200)),
@@ -63,7 +65,7 @@ fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> 
     Ok(())
 }
 
-/// The node in the fourth place joins; at the same time the leader is killed.
+/// Starts a fourth node and kills the leader while that node joins. Healing removes the new node again.
 #[derive(Debug, Default)]
 pub(super) struct AddMember {
     killed: Option<usize>,
@@ -75,7 +77,7 @@ impl Nemesis for AddMember {
         let new_node = cluster.free_host().context("no place is free")?;
         configure_to_join(cluster, new_node);
         cluster.start(new_node)?;
-        // It has called and is being led in.
+        // Wait until the new node has contacted the cluster and learned its ID.
         wait_until(READY_TIMEOUT, "it has found the cluster", || {
             let status = cluster.status(new_node)?;
             if status["cluster"].is_null() {
@@ -103,7 +105,7 @@ impl Nemesis for AddMember {
         };
         cluster.set_member(added, true);
         cluster.wait_until_ready(CHANGE_TIMEOUT)?;
-        // Back to three, so that whatever comes next finds what it expects.
+        // Return to three members, which later steps expect.
         remove_member(cluster, added, false)?;
         wait_for_rejection(cluster, added)?;
         fs::remove_dir_all(cluster.data_dir(added))?;
@@ -111,7 +113,8 @@ impl Nemesis for AddMember {
     }
 }
 
-/// A follower is removed while another can't be heard; then it joins again, with an empty folder.
+/// Removes a follower while the leader receives nothing from the other follower. The removed node then rejoins with an
+/// empty data directory.
 #[derive(Debug)]
 pub(super) struct RemoveMember;
 
@@ -142,7 +145,8 @@ impl Nemesis for RemoveMember {
                 &rules,
             )?
         };
-        // With the third unheard the change needs the very node that it removes, or a new leader.
+        // Without the third node's acknowledgements, the change needs those of the node that it removes, or a new
+        // leader.
         let path = format!("/v1/members/{}?force=true", node_name(victim));
         let first_attempt =
             cluster.admin_request(leader, "DELETE", &path, "", Duration::from_secs(4));
@@ -155,7 +159,7 @@ impl Nemesis for RemoveMember {
             |item| item.to_string(),
             |item| format!("{} {}", item.status, item.body),
         );
-        // Whatever it was told, the node is out when asked again.
+        // The first attempt may have succeeded whatever its response, so check before retrying.
         let is_removed = |cluster: &mut Cluster| {
             let leader = cluster.current_leader()?.0;
             let status = cluster.status(leader).ok()?;
@@ -193,7 +197,8 @@ impl Nemesis for RemoveMember {
     }
 }
 
-/// A node is removed while it is dead; it comes back with what it had.
+/// Kills and removes a follower, and restarts it with its old data directory. It must exit, and then rejoins with an
+/// empty directory.
 #[derive(Debug, Default)]
 pub(super) struct RemovedMemberReturns {
     node: Option<usize>,

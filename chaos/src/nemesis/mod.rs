@@ -1,4 +1,7 @@
-//! What breaks things. Each shows that what it broke is broken.
+//! The nemeses, which inject faults, and the table of all of them.
+//!
+//! A nemesis must verify that its fault took effect, for example by counting dropped packets, and return an error
+//! otherwise. Without that check, a run could pass although nothing had failed.
 
 mod bit_flips;
 mod clocks;
@@ -23,36 +26,37 @@ use rand::rngs::StdRng;
 
 use crate::cluster::{Cluster, Setup};
 
-/// Breaks one thing and mends it.
+/// Injects one fault into a cluster and later heals it.
 pub trait Nemesis {
-    /// Breaks. Returns when the effect was seen; not to have seen any is an error.
+    /// Injects the fault, and returns once its effect has been observed.
     ///
     /// # Errors
     ///
-    /// Nothing broke, or something else than was meant to.
+    /// Fails if the fault had no effect, or not the intended one.
     fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault>;
 
-    /// Mends. What is still needed after that is to wait until all nodes are ready, unless the
-    /// nemesis has to see more itself.
+    /// Heals the fault. The runner waits for all nodes to be ready afterward, so this needs to wait only for the sake
+    /// of its own checks.
     ///
     /// # Errors
     ///
-    /// It can't be mended, or what should have shown meanwhile did not.
+    /// Fails if the fault cannot be healed, or if the cluster did not react to it as expected.
     fn heal(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<()>;
 
-    /// How long it stays broken.
+    /// How long the runner waits between injecting and healing. If another fault is nested in this one, the inner
+    /// fault's duration applies instead.
     fn duration(&self) -> Duration {
         Duration::from_secs(4)
     }
 }
 
-/// A nemesis that mends itself before it is done: it leaves nothing to hold.
+/// A nemesis that injects and heals its fault in a single call. It implements [`Nemesis`] with a duration of zero.
 pub trait OneShotNemesis {
-    /// Breaks and mends. Returns what was seen of it; not to have seen any is an error.
+    /// Injects the fault, heals it, and returns what was observed.
     ///
     /// # Errors
     ///
-    /// Nothing broke, or something else than was meant to.
+    /// Fails if the fault had no effect, or not the intended one.
     fn run(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault>;
 }
 
@@ -70,17 +74,16 @@ impl<I: OneShotNemesis> Nemesis for I {
     }
 }
 
-/// What is broken now.
+/// What a nemesis reports about the fault that it has injected.
 #[derive(Clone, Debug)]
 pub struct InjectedFault {
-    /// The nodes concerned.
+    /// The nodes that the fault affects.
     pub nodes: Vec<usize>,
-    /// What was seen of it, in words.
+    /// A description of the observed effect, for the log and the result.
     pub observation: String,
 }
 
 impl InjectedFault {
-    /// Nodes, and what was seen of it.
     pub fn new(nodes: impl Into<Vec<usize>>, observation: impl Into<String>) -> Self {
         Self {
             nodes: nodes.into(),
@@ -89,30 +92,31 @@ impl InjectedFault {
     }
 }
 
-/// A sort of nemesis.
+/// The properties and the constructor of one nemesis.
 #[derive(Clone, Copy)]
 pub struct NemesisKind {
-    /// Its name, for people and for `--story`.
+    /// The name that appears in results and that `--story` accepts.
     pub name: &'static str,
-    /// Its number in the list of faults.
+    /// The fault's number in the fault report. Several nemeses can share one.
     pub fault_number: u32,
-    /// In a few words.
+    /// A short description, which `trellis-chaos list` prints.
     pub description: &'static str,
-    /// What it needs.
+    /// The environment that the nemesis needs.
     pub setup: Setup,
-    /// Whether nobody can be served meanwhile: then no operations are demanded of that time.
+    /// Whether the fault is meant to make the service unavailable. No minimum rate applies during its step.
     pub outage: bool,
-    /// Whether everybody is served, but slowly: no operations are demanded of that time either.
+    /// Whether the fault is meant to slow the service down. No minimum rate applies during its step.
     pub slow: bool,
-    /// Whether it may run inside another one: it mends itself whatever else is broken.
+    /// Whether it may be the inner fault of a random pair. Such a nemesis can heal its fault while another is active.
     pub nestable: bool,
-    /// Whether processes die of it.
+    /// Whether it kills processes. This matters only for the inner fault of a random pair, and some kinds that are not
+    /// nestable leave it unset.
     pub kills: bool,
-    /// Whether a process may not be killed meanwhile: it would not go before the kernel has an answer of its disk.
+    /// Whether no process may be killed during the fault, because one that is blocked in a disk operation cannot exit.
     pub unkillable: bool,
-    /// Whether nothing is broken by it: no promise may be any weaker meanwhile.
+    /// Whether it is a normal operation rather than a failure, so that the checker must not relax any invariant for it.
     pub harmless: bool,
-    /// Makes one.
+    /// Creates an instance for one use.
     pub create: fn() -> Box<dyn Nemesis>,
 }
 
@@ -202,13 +206,13 @@ impl NemesisKind {
         self
     }
 
-    /// The sort of that name.
+    /// Returns the nemesis with this name.
     pub fn named(name: &str) -> Option<Self> {
         NEMESIS_KINDS.iter().copied().find(|kind| kind.name == name)
     }
 }
 
-/// All sorts there are, by fault number.
+/// All nemeses, sorted by fault number.
 #[rustfmt::skip]
 pub const NEMESIS_KINDS: &[NemesisKind] = &[
     NemesisKind::new("kill-leader", 1, "kill -9 of the leader", || Box::new(kills::Kill::leader())).nestable().kills(),

@@ -1,3 +1,5 @@
+//! The nemesis that drops packets at random.
+
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -7,7 +9,7 @@ use trellis_testkit::network::{Filter, Hook};
 use super::{InjectedFault, Nemesis};
 use crate::cluster::{Cluster, host, wait_until};
 
-/// At every node a part of what arrives is lost, by chance.
+/// Drops 5 to 30% of the TCP packets that arrive at each member of the current group, except those for the admin port.
 #[derive(Debug, Default)]
 pub(super) struct PacketLoss {
     filters: Vec<Filter>,

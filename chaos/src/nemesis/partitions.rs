@@ -1,3 +1,5 @@
+//! Nemeses that partition the network with iptables.
+
 use std::{net::Ipv4Addr, time::Duration};
 
 use anyhow::{Result, bail};
@@ -7,13 +9,14 @@ use trellis_testkit::network::{Filter, Hook};
 use super::{InjectedFault, Nemesis};
 use crate::cluster::{Cluster, host, node_name, wait_until};
 
-/// How long packets may take to run into a filter that is meant for them.
+/// How long it may take until a filter drops its first packet.
 const DROP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The port at which clients connect.
+/// The beanstalkd port.
 const CLIENT_PORT: &str = "11300";
 
-/// Packets that go nowhere; nobody is told.
+/// Drops packets between a node and its peers or clients, without resetting their connections. If there is no leader at
+/// the moment, a random node takes the leader's part.
 #[derive(Debug)]
 pub(super) struct Partition {
     kind: PartitionKind,
@@ -23,12 +26,19 @@ pub(super) struct Partition {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PartitionKind {
+    /// The leader is cut off from its peers and its beanstalkd clients.
     LeaderAlone,
+    /// A follower is cut off from its peers and its beanstalkd clients.
     FollowerAlone,
+    /// The leader's packets arrive, but it receives none from its peers.
     DeafLeader,
+    /// A follower receives packets, but its own do not reach its peers.
     MuteFollower,
+    /// The leader and one follower cannot reach each other, while the third node reaches both.
     Bridge,
+    /// The leader is cut off from its peers, but keeps its clients.
     LeadersPeers,
+    /// The leader is cut off from its beanstalkd clients, but keeps its peers.
     Clients,
 }
 
@@ -72,7 +82,7 @@ impl Partition {
         }
     }
 
-    /// What `from` sends does not reach `to`.
+    /// Drops the packets that node `from` sends to node `to`.
     fn block_peer(&mut self, cluster: &Cluster, from: usize, to: usize) -> Result<()> {
         let rules: Vec<_> = cluster
             .peer_ips(from)
@@ -82,7 +92,7 @@ impl Partition {
         self.install_filter(cluster, to, Hook::Input, &format!("p{from}"), &rules)
     }
 
-    /// No packet between the node and any client arrives, in either direction.
+    /// Drops the packets between the node's beanstalkd port and its clients, in both directions.
     fn block_clients(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
         let port = ["-p", "tcp", "--dport", CLIENT_PORT];
         let rules: Vec<_> = cluster
@@ -104,7 +114,7 @@ impl Partition {
         name: &str,
         rules: &[Vec<String>],
     ) -> Result<()> {
-        // Two of these may be in force at the same node.
+        // Include the kind in the name, because two partitions can be active on the same node.
         let name = format!("{name}-{:?}", self.kind);
         let filter = Filter::install(cluster.network(), host(node), hook, &name, rules)?;
         self.filters.push(filter);
@@ -127,7 +137,7 @@ impl Nemesis for Partition {
             }
             _ => cluster.leader_or_any(random)?,
         };
-        // Those of its own group first.
+        // List the node's own group first, so that a bridge picks a member of that group.
         let others = cluster
             .members()
             .iter()

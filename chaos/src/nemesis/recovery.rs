@@ -1,4 +1,4 @@
-//! `trellis recover` under load.
+//! The nemesis that runs `trellis recover` under load.
 
 use std::{fs, time::Duration};
 
@@ -10,11 +10,12 @@ use trellis_testkit::admin::http_request;
 use super::{InjectedFault, OneShotNemesis};
 use crate::cluster::{Cluster, READY_TIMEOUT, node_name, wait_until};
 
-/// The lost nodes may have assigned this many IDs that the survivor has not seen.
+/// After a recovery, job IDs must jump by more than this, because the lost nodes may have assigned IDs that the
+/// survivor has not seen.
 const ID_GAP_MIN: u64 = 1_000_000;
 
-/// All nodes die. The one with the newest log is recovered, so the checker still demands every acknowledged job. The
-/// others lose their disks.
+/// Kills all members of a group, recovers the one with the newest log, and deletes the data directories of the others.
+/// The survivor has every acknowledged job, so the checker still requires all of them.
 #[derive(Debug)]
 pub(super) struct Recover;
 
@@ -82,7 +83,8 @@ impl OneShotNemesis for Recover {
     }
 }
 
-/// Runs the command in the node's network namespace, because it asks the other members.
+/// Runs `trellis recover` and returns its JSON output. It runs in the node's network namespace, because it contacts the
+/// other members.
 fn run_recover(cluster: &mut Cluster, node: usize, args: &[&str]) -> Result<Value> {
     let launch = &cluster.node(node).launch;
     let mut command = launch.command();

@@ -1,3 +1,5 @@
+//! Nemeses that restart nodes: graceful shutdown, drain, rolling restart, and a change of address.
+
 use std::{thread, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
@@ -8,10 +10,10 @@ use trellis_checker::history::NodeEvent;
 use super::{InjectedFault, Nemesis, OneShotNemesis};
 use crate::cluster::{Cluster, READY_TIMEOUT, node_name, wait_until};
 
-/// How long a stop in good order may take: the drain's own bound and a little.
+/// How long a graceful shutdown may take: the node's own drain timeout, plus a margin.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// SIGTERM, an end with exit code 0, and a new start.
+/// Stops the node with SIGTERM, verifies that it exits with code 0, and starts it again.
 fn restart(cluster: &mut Cluster, node: usize) -> Result<()> {
     cluster.node(node).signal(Signal::TERM)?;
     cluster.node(node).wait_for_exit(SHUTDOWN_TIMEOUT)?;
@@ -23,7 +25,7 @@ fn restart(cluster: &mut Cluster, node: usize) -> Result<()> {
     cluster.start(node)
 }
 
-/// SIGTERM of the leader.
+/// Restarts the leader gracefully. Another node must take over.
 #[derive(Debug)]
 pub(super) struct TerminateLeader;
 
@@ -41,7 +43,7 @@ impl OneShotNemesis for TerminateLeader {
     }
 }
 
-/// The admin port's drain, then SIGTERM.
+/// Drains the leader through its admin port, verifies that it is no longer ready or leading, and restarts it.
 #[derive(Debug)]
 pub(super) struct DrainLeader;
 
@@ -65,7 +67,7 @@ impl OneShotNemesis for DrainLeader {
     }
 }
 
-/// Every node, one after the other, each only when the one before is ready again.
+/// Restarts the members gracefully one at a time, and waits until all are ready after each.
 #[derive(Debug)]
 pub(super) struct RollingRestart;
 
@@ -81,7 +83,7 @@ impl OneShotNemesis for RollingRestart {
     }
 }
 
-/// A node comes back behind another address; its name follows.
+/// Kills a follower and restarts it with a new IP address under the same host name.
 #[derive(Debug, Default)]
 pub(super) struct AddressChange {
     node: Option<usize>,
@@ -110,7 +112,8 @@ impl Nemesis for AddressChange {
             }
             Ok(())
         })?;
-        // Others must call it, too, and not only be called: with another gone it is a majority.
+        // Peers must also be able to connect to the new address. Killing the leader makes the moved node necessary for
+        // a majority.
         let leader = cluster.wait_for_leader()?;
         if leader != node {
             cluster.kill(leader)?;

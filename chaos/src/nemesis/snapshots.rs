@@ -1,3 +1,5 @@
+//! Nemeses that force a snapshot transfer, or interrupt the transfer or creation of a snapshot.
+
 use std::{thread, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
@@ -7,18 +9,18 @@ use trellis_testkit::admin::http_request;
 use super::{InjectedFault, Nemesis, OneShotNemesis};
 use crate::cluster::{Cluster, LinkSettings, READY_TIMEOUT, node_name, wait_until};
 
-/// How long making a snapshot and purging the log may take.
+/// How long a node may take to create a snapshot, or to purge its log afterward.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Kills a follower and makes all others save and purge what it lacks, so that only a snapshot
-/// can bring it back.
+/// Kills a follower and makes the other members take snapshots and purge the entries that it lacks, so that it can
+/// catch up only from a snapshot. Returns that follower.
 fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<usize> {
     let node = cluster.random_follower(random)?;
     let flushed_index = cluster.status(node)?["flushed"]
         .as_u64()
         .unwrap_or_default();
     cluster.kill(node)?;
-    // The others take it for dead, and have gone on without it.
+    // Give the others time to notice the failure and to append more entries.
     thread::sleep(Duration::from_secs(3));
     for other in cluster.running_members() {
         let response =
@@ -48,7 +50,7 @@ fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<usize
     Ok(node)
 }
 
-/// Waits until the node has a snapshot newer than `had`: one was sent to it.
+/// Waits until the node is ready, and verifies that it has a snapshot. It does not check that the snapshot is new.
 fn wait_for_snapshot_install(cluster: &mut Cluster, node: usize) -> Result<()> {
     wait_until(READY_TIMEOUT, "it has caught up", || {
         if !cluster.is_ready(node) {
@@ -70,7 +72,7 @@ fn wait_for_snapshot_install(cluster: &mut Cluster, node: usize) -> Result<()> {
     Ok(())
 }
 
-/// A follower that needs a snapshot gets one.
+/// Restarts a follower that can catch up only from a snapshot, and optionally freezes it soon after its start.
 #[derive(Debug)]
 pub(super) struct SnapshotInstall {
     freeze: bool,
@@ -107,7 +109,7 @@ impl Nemesis for SnapshotInstall {
         };
         cluster.start(node)?;
         if self.freeze {
-            // From its first words on, at any moment of what follows.
+            // Freeze the node at a random point of its startup or of the snapshot transfer.
             thread::sleep(Duration::from_millis(random.random_range(50..900)));
             cluster.freeze(node)?;
             thread::sleep(Duration::from_secs(4));
@@ -121,7 +123,7 @@ impl Nemesis for SnapshotInstall {
     }
 }
 
-/// The same over a narrow link that is cut in the middle.
+/// Makes a follower receive a snapshot over throttled links, and resets its connections after 200 kB.
 #[derive(Debug, Default)]
 pub(super) struct ThrottledInstall {
     node: Option<usize>,
@@ -177,7 +179,7 @@ impl Nemesis for ThrottledInstall {
     }
 }
 
-/// kill -9 while a snapshot is being made.
+/// Kills the leader up to 60 ms after asking it for a snapshot, three times in a row.
 #[derive(Debug)]
 pub(super) struct KillDuringSnapshot;
 

@@ -1,16 +1,15 @@
-//! The list of faults: what each is, which tests try it beside chaos, simulation and disk
-//! stories, and why one can't occur here.
+//! The numbered list of faults, with the tests that cover each of them in addition to the chaos, simulation and disk
+//! scenarios.
 
-/// A fault of the list.
+/// One row of the fault table in the report.
 #[derive(Debug)]
 pub(super) struct FaultDefinition {
-    /// Its number.
+    /// The number by which nemeses, histories and results refer to the fault.
     pub(super) number: u32,
-    /// In a few words.
     pub(super) description: &'static str,
-    /// Tests that try it, by their functions' names.
+    /// The names of the test functions that cover the fault.
     pub(super) tests: &'static [&'static str],
-    /// Why it can't occur, or what of it can't be tried.
+    /// Why the fault cannot occur in this form, or which part of it is not tested.
     pub(super) caveat: Option<&'static str>,
 }
 
@@ -41,7 +40,7 @@ const fn fault_with_caveat(
     }
 }
 
-/// All of them, by number.
+/// All faults, sorted by number.
 #[rustfmt::skip]
 pub(super) const FAULTS: &[FaultDefinition] = &[
     fault(1, "kill -9 of the leader", &["the_leader_dies_and_clients_of_other_nodes_only_see_a_pause"]),
@@ -110,7 +109,8 @@ mod tests {
 
     use super::*;
 
-    /// Every line of Rust in the repository that begins a function.
+    /// Adds the names of the functions in all Rust files under `dir` to `function_names`. It only searches each line
+    /// for `fn `.
     fn collect_function_names(dir: &Path, function_names: &mut BTreeSet<String>) {
         for entry in fs::read_dir(dir)
             .expect("the directory is readable")
@@ -132,12 +132,12 @@ mod tests {
 
     #[test]
     fn the_list_is_complete_and_each_fault_is_tested_or_has_a_caveat() {
-        // The code names faults by number, so none moves up when one goes.
+        // Code and stored results refer to faults by number, so the numbers of retired faults stay unused.
         let retired = [26];
         let numbers: Vec<u32> = FAULTS.iter().map(|fault| fault.number).collect();
         let expected = (1..=59).filter(|number| !retired.contains(number));
         assert_eq!(numbers, expected.collect::<Vec<_>>());
-        // Tried by chaos or the disk stories only.
+        // Only the chaos, simulation or disk scenarios cover these faults.
         let without_named_test = [14, 17, 36, 54, 56, 57];
         for fault in FAULTS {
             let is_covered = !fault.tests.is_empty() || fault.caveat.is_some();

@@ -1,4 +1,6 @@
-//! The fault report, from what runs have written and from nothing else.
+//! Generates the fault report from the stored results of the test suites.
+//!
+//! The report calls a run that passed *sound*, one that failed *broken*, and an inconclusive one *rejected*.
 
 mod faults;
 mod results;
@@ -13,18 +15,14 @@ use crate::result::{RunResult, RunVerdict};
 use faults::FAULTS;
 use results::{DiskResult, Results, SeededBugResult, SimResult};
 
-/// Reads all results in a folder and writes the report.
-///
-/// # Errors
-///
-/// A line of results can't be understood, or the report can't be written.
+/// Reads all result files in the directory `results` and writes the report to `report_path`.
 pub fn write(results: &Path, report_path: &Path) -> Result<()> {
     let results = Results::read(results)?;
     fs::write(report_path, render(&results)?)?;
     Ok(())
 }
 
-/// The report. Deterministic: the same results give the same text.
+/// Returns the report as Markdown. The same results always produce the same text.
 fn render(results: &Results) -> Result<String> {
     let mut out = String::new();
     write!(
@@ -51,7 +49,7 @@ fn render(results: &Results) -> Result<String> {
     Ok(out)
 }
 
-/// What ran.
+/// Writes the totals of each suite, and the versions and seeds that were tested.
 fn write_runs(out: &mut String, results: &Results) -> Result<()> {
     let chaos = &results.chaos;
     write!(
@@ -136,7 +134,7 @@ fn write_runs(out: &mut String, results: &Results) -> Result<()> {
     Ok(())
 }
 
-/// Numbers, runs of them as `from-to`.
+/// Formats sorted numbers as a list, with consecutive ones as a range such as `1-3`.
 fn format_ranges(numbers: &[u64]) -> String {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for number in numbers {
@@ -153,7 +151,7 @@ fn format_ranges(numbers: &[u64]) -> String {
     ranges.join(", ")
 }
 
-/// One line for each fault of the list.
+/// Writes a table with one row for each of [`FAULTS`].
 fn write_fault_table(out: &mut String, results: &Results) -> Result<()> {
     write!(
         out,
@@ -234,7 +232,7 @@ fn write_fault_table(out: &mut String, results: &Results) -> Result<()> {
     Ok(())
 }
 
-/// A load balancer in front is no nemesis but the way of a whole story.
+/// The fault number of running behind a load balancer. It has no nemesis, because it is a property of a whole scenario.
 const LOAD_BALANCER_FAULT: u32 = 20;
 
 fn has_fault(run: &RunResult, fault: u32) -> bool {
@@ -242,7 +240,7 @@ fn has_fault(run: &RunResult, fault: u32) -> bool {
         || (fault == LOAD_BALANCER_FAULT && run.balanced)
 }
 
-/// What was not sound, with what replays it.
+/// Lists the chaos and simulation runs that failed or were inconclusive, each with the command that repeats it.
 fn write_unsound_runs(out: &mut String, results: &Results) -> Result<()> {
     let chaos = results
         .chaos
@@ -278,13 +276,13 @@ fn write_unsound_runs(out: &mut String, results: &Results) -> Result<()> {
         return Ok(());
     }
     for (word, replay, version, reason) in runs {
-        // A heading alone says nothing.
+        // If the first line only introduces the details, use the last line instead.
         let first_line = reason.lines().next().unwrap_or_default();
         let reason = match first_line.ends_with(':') {
             true => reason.lines().last().unwrap_or_default(),
             false => first_line,
         };
-        // Where a run had its files is of no use to anybody else.
+        // Omit temporary paths, which are of no use to readers.
         let words = reason.split(' ').map(|word| match word.contains("/tmp/") {
             true => "…",
             false => word,
@@ -318,7 +316,7 @@ fn write_disk_tests(out: &mut String, disks: &[DiskResult]) -> Result<()> {
             RunVerdict::Broken => format!("broken: {}", item.why.join("; ")),
             RunVerdict::Rejected => format!("rejected: {}", item.why.join("; ")),
         };
-        // Words that were said are for whoever repeats the story.
+        // Omit text values, such as log lines, which are useful only when debugging the scenario.
         let figures: Vec<_> = figures
             .iter()
             .filter(|(_, value)| value.is_number() || value.is_boolean())
@@ -385,7 +383,7 @@ fn write_seeded_bugs(out: &mut String, seeded: &[SeededBugResult]) -> Result<()>
     Ok(())
 }
 
-/// Text that does not end its cell.
+/// Escapes text for a cell of a Markdown table.
 fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ")
 }
@@ -448,7 +446,8 @@ mod tests {
         );
         assert_eq!(
             text.lines().filter(|line| line.starts_with("| ")).count(),
-            // Two tables: three instruments and all faults, a heading and a rule each.
+            // The two tables have a row for each of the three suites and for each fault, plus a header and a separator
+            // each.
             3 + FAULTS.len() + 4
         );
     }

@@ -1,3 +1,5 @@
+//! Reads the result files of the test suites.
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -10,7 +12,7 @@ use serde_json::{Map, Value};
 
 use crate::result::RunResult;
 
-/// What all instruments left behind.
+/// The stored results of all test suites.
 #[derive(Debug, Default)]
 pub(super) struct Results {
     pub(super) chaos: Vec<RunResult>,
@@ -19,7 +21,7 @@ pub(super) struct Results {
     pub(super) seeded: Vec<SeededBugResult>,
 }
 
-/// A run of the simulation.
+/// The result of one simulation run.
 #[derive(Debug, Deserialize)]
 pub(super) struct SimResult {
     pub(super) seed: u64,
@@ -29,7 +31,7 @@ pub(super) struct SimResult {
     pub(super) unknown: u64,
     /// How often each fault took effect, by number.
     pub(super) faults: BTreeMap<u32, u64>,
-    /// What the managed workload did, in numbers.
+    /// The counters of the managed queue workload, by name.
     #[serde(default)]
     pub(super) managed: BTreeMap<String, u64>,
     pub(super) sound: bool,
@@ -39,17 +41,17 @@ pub(super) struct SimResult {
     pub(super) why: String,
 }
 
-/// A story of nodes on a disk that fails on command.
+/// The result of one scenario of `trellis-chaos-disk`.
 #[derive(Debug, Deserialize)]
 pub(super) struct DiskResult {
     #[serde(flatten)]
     pub(super) account: RunResult,
-    /// What was seen besides.
+    /// The scenario's own measurements.
     #[serde(default)]
     pub(super) figures: Map<String, Value>,
 }
 
-/// A bug that was planted.
+/// The result of running the test suites against one seeded bug.
 #[derive(Debug, Deserialize)]
 pub(super) struct SeededBugResult {
     pub(super) seeded_bug: String,
@@ -60,7 +62,7 @@ pub(super) struct SeededBugResult {
     pub(super) tried: Vec<String>,
 }
 
-/// Who found a bug that was planted.
+/// A test that found a seeded bug, and how long it took.
 #[derive(Debug, Deserialize)]
 pub(super) struct Detection {
     pub(super) instrument: String,
@@ -69,11 +71,11 @@ pub(super) struct Detection {
 }
 
 impl Results {
-    /// Reads every `*.jsonl` of a folder. What a line is, it says itself.
+    /// Reads every `*.jsonl` file in `dir`. The fields of each line identify the suite that wrote it.
     ///
     /// # Errors
     ///
-    /// A line that no instrument writes; file and line are named.
+    /// The error for a line that cannot be parsed includes its file and line number.
     pub(super) fn read(dir: &Path) -> Result<Self> {
         let entries = fs::read_dir(dir)
             .with_context(|| format!("no results in {}: run `make chaos` first", dir.display()))?;
@@ -91,7 +93,7 @@ impl Results {
                     .with_context(|| format!("{}, line {}", file.display(), number + 1))?;
             }
         }
-        // Of a bug the newest word counts.
+        // Keep only the last result for each seeded bug.
         let mut newest: BTreeMap<String, SeededBugResult> = BTreeMap::new();
         for bug in results.seeded.drain(..) {
             newest.insert(bug.seeded_bug.clone(), bug);

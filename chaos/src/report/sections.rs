@@ -1,4 +1,4 @@
-//! The sections on managed queues and on groups.
+//! The report's sections on managed queues and on groups.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 

@@ -1,5 +1,5 @@
-//! The metadata of messages that were sent over the SQS protocol. It is stored behind the body as JSON, so the field
-//! names are a stored format.
+//! The metadata of messages that were sent over the SQS protocol. It is stored as JSON in a *trailer* after the body
+//! (design 16.8), so the field names are a stored format.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub struct MessageAttribute {
 }
 
 impl MessageAttribute {
-    /// Whether SQS clients can decode it. One that they cannot makes the whole receive fail.
+    /// Whether SQS clients can decode this attribute. A single invalid attribute makes a client's whole receive fail.
     pub fn is_decodable(&self) -> bool {
         match self.data_type.split('.').next() {
             Some("String" | "Number") => true,
@@ -65,7 +65,7 @@ impl SqsMetadata {
         }
     }
 
-    /// Appends it to a body, unless it is empty. Returns the length of the trailer.
+    /// Appends the metadata to `body` as a trailer, unless it is empty. Returns the length of the trailer.
     pub fn append_to(&self, body: &mut Vec<u8>) -> u32 {
         let before = body.len();
         if *self != Self::default() {

@@ -47,8 +47,10 @@ pub struct Cause {
     pub example_error: String,
 }
 
-/// Masks the words of an error that contain a digit or `@`, except the status in a leading `HTTP 503`. A cause is its
-/// own cause.
+/// Reduces an error text to its *cause*, by which similar errors are grouped.
+///
+/// Each word that contains a digit, or looks like an email address, becomes `#`. The status in a leading `HTTP 503` is
+/// kept. Applying this function to a cause returns it unchanged.
 pub fn cause_of(error: &str) -> String {
     let is_joiner = |character: char| "-_.@+".contains(character);
     let mut cause = String::with_capacity(error.len());
@@ -58,7 +60,8 @@ pub fn cause_of(error: &str) -> String {
         }
         let mut rest = part;
         while let Some(first) = rest.chars().next() {
-            // Joiners keep a UUID or an address in one word, but not the period that ends a sentence.
+            // The characters `-_.@+` count as part of a word, so that a UUID or an address is masked as a whole. At the
+            // end of a word, such as the period of a sentence, they do not.
             let is_word =
                 |character: char| character.is_ascii_alphanumeric() || is_joiner(character);
             let word = match first.is_ascii_alphanumeric() {
@@ -76,7 +79,7 @@ pub fn cause_of(error: &str) -> String {
                 || (word.len() > 1 && word.contains('@'));
             match word {
                 _ if is_variable && !is_status => cause.push('#'),
-                // A cause is copied from a terminal, which cannot show these.
+                // Users copy a cause from a terminal, which cannot show control characters.
                 _ if first.is_control() => cause.push('?'),
                 word => cause.push_str(word),
             }

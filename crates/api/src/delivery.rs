@@ -192,7 +192,7 @@ pub enum SettleStatus {
 }
 
 impl Settled {
-    /// Pairs leases with their results.
+    /// Pairs each lease with the outcome at the same position.
     pub fn new(
         leases: impl Iterator<Item = LeaseId>,
         settled: Vec<managed::SettleOutcome>,

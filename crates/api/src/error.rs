@@ -8,7 +8,8 @@ use trellis_queue::managed::QueueError;
 use trellis_types::limits;
 use utoipa::ToSchema;
 
-/// Starts the advice for HTTP clients in the detail of `queue_not_found`.
+/// The start of the advice for HTTP clients in the detail of `queue_not_found`. [`Problem::reason`] cuts the detail
+/// there.
 const CREATE_HINT: &str = "; PUT /v1/queues/";
 
 /// Why a request failed.
@@ -160,7 +161,7 @@ impl Code {
         text.as_str().unwrap_or_default().to_owned()
     }
 
-    /// Whether the cluster failed to reply, so that a retry may succeed.
+    /// Whether the cluster gave no result, for lack of a majority or with an unknown outcome. A retry may succeed.
     pub fn is_cluster_unavailable(self) -> bool {
         matches!(self, Self::NoMajority | Self::OutcomeUnknown)
     }
@@ -177,7 +178,7 @@ impl Code {
 }
 
 impl Problem {
-    /// `detail` explains what is wrong with this request.
+    /// Creates a problem whose `detail` explains what is wrong with this request.
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
         let (status, title) = code.status_and_title();
         Self(Box::new(ProblemBody {
@@ -192,25 +193,25 @@ impl Problem {
         }))
     }
 
-    /// An invalid value.
+    /// The problem for an invalid value of `field`.
     pub fn malformed(field: &str, detail: impl Into<String>) -> Self {
         Self::new(Code::Malformed, detail).with_field(field)
     }
 
-    /// A value that conflicts with other fields, or that they require.
+    /// The problem for a field that conflicts with other fields, or that they require.
     pub fn contradiction(field: &str, detail: &str) -> Self {
         Self::new(Code::Contradiction, detail).with_field(field)
     }
 
-    /// The queue does not exist.
+    /// The problem for a queue that does not exist.
     pub fn no_queue(name: &str) -> Self {
         let detail = format!("queue {name:?} does not exist{CREATE_HINT}{name} creates it");
         Self::new(Code::QueueNotFound, detail)
     }
 
-    /// No route has this path.
+    /// The problem for a path that matches no route.
     pub fn no_route(path: &str) -> Self {
-        // An empty variable in a client's URL template leaves such a path.
+        // A client whose URL template has an empty variable at the end sends such a path.
         let detail = match path.ends_with('/') {
             true => "the path ends with a slash: add the missing name or remove the slash",
             false => "/v1/openapi.json lists all endpoints",
@@ -218,7 +219,7 @@ impl Problem {
         Self::new(Code::RouteNotFound, detail)
     }
 
-    /// An internal error.
+    /// The problem for an internal result that should be impossible.
     pub fn unexpected() -> Self {
         let detail = "unexpected response from the node; please report this bug";
         Self::new(Code::InternalError, detail)
@@ -242,12 +243,12 @@ impl Problem {
         self
     }
 
-    /// The request body exceeds the limit.
+    /// The problem for a request body above the default size limit.
     pub fn request_too_large() -> Self {
         Self::request_exceeds(limits::API_REQUEST_BYTES_MAX)
     }
 
-    /// The request body has more than `max` bytes.
+    /// The problem for a request body of more than `max` bytes.
     pub fn request_exceeds(max: usize) -> Self {
         Self::new(
             Code::TooLarge,
@@ -265,7 +266,7 @@ impl Problem {
         self.0.field.as_deref()
     }
 
-    /// See [`Self::with_selection`].
+    /// The selection with which the client continues an unfinished operation, if there is one.
     pub fn selection(&self) -> Option<&str> {
         self.0.selection.as_deref()
     }
@@ -275,7 +276,8 @@ impl Problem {
         self.0.retry_after_s
     }
 
-    /// The name of the code, also if it is [`Code::Unknown`] to this release.
+    /// The name of the code, taken from the documentation link. This also works for a newer release's code, which
+    /// parses as [`Code::Unknown`].
     pub fn code_name(&self) -> &str {
         self.0.page.rsplit('#').next().unwrap_or_default()
     }

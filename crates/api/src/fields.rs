@@ -37,16 +37,18 @@ pub fn parse_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
     })
 }
 
-/// `detail` has the full path. `field` follows the convention of range errors: it has no array indexes, and is the same
-/// for a single message and a batch.
+/// Converts a deserialization error to a [`Problem`].
+///
+/// The problem's `detail` has the full path of the value. Its `field` follows the convention of range errors: it has no
+/// array indexes, and is the same for a single message and a batch.
 pub(crate) fn invalid_field(error: &serde_path_to_error::Error<impl fmt::Display>) -> Problem {
     let message = error.inner().to_string();
-    // Released clients get only the field's own name for these two.
+    // For an unknown or missing field, `field` is only the last name of the path, as existing clients expect.
     let is_unknown = message.starts_with("unknown field");
     if (is_unknown || message.starts_with("missing field"))
         && let Some(field) = message.split('`').nth(1)
     {
-        // The path ends with an unknown field, but before a missing one.
+        // serde's path includes an unknown field, but ends at the parent of a missing one.
         let is_nested = error.path().iter().count() > usize::from(is_unknown);
         return match is_nested {
             true => Problem::malformed(field, error.to_string()),
@@ -104,8 +106,8 @@ pub fn message_id(job: JobId) -> String {
     format!("msg_{}", job.0)
 }
 
-/// The ID of a message as SQS clients see it: a UUID of version 8, because some of them accept nothing else. It has 60
-/// bits of `cluster`, and then the job ID.
+/// Formats a message ID for SQS clients, some of which accept only UUIDs. The result is a version 8 UUID that contains
+/// 60 bits of `cluster`, followed by the job ID.
 pub fn message_uuid(cluster: u64, job: JobId) -> String {
     format!(
         "{:08x}-{:04x}-8{:03x}-8{:03x}-{:012x}",
@@ -148,7 +150,7 @@ pub fn parse_queue(field: &str, name: &str) -> Result<TubeName, Problem> {
     TubeName::parse(name.as_bytes()).map_err(|error| Problem::malformed(field, error.to_string()))
 }
 
-/// Checks the range of a number.
+/// Returns `value`, or a problem that names `field` if it is outside the `allowed` range.
 pub fn check_range<N: PartialOrd + std::fmt::Display>(
     field: &str,
     value: N,
@@ -176,28 +178,29 @@ pub fn check_length(
     Err(Problem::malformed(field, detail))
 }
 
-/// Deserializes an optional field without treating `null` as absent.
+/// Deserializes a field that may be omitted. Unlike serde's default, it passes `null` on to `T` instead of treating it
+/// as omitted.
 pub(crate) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(value).map(Some)
 }
 
-/// As [`present`], for an integer. Accepts `5.0`, which some languages write for 5.
+/// Deserializes an integer field that may be omitted but not `null`. Accepts `5.0`, which some languages write for 5.
 pub(crate) fn integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<N>, D::Error> {
     Integer::deserialize(value).map(|Integer(number)| Some(number))
 }
 
-/// As [`integer`], where `null` means that the field is omitted.
+/// Like [`integer`], but treats `null` as omitted.
 pub(crate) fn optional_integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<N>, D::Error> {
     nullable_integer(value).map(Option::flatten)
 }
 
-/// As [`integer`], where `null` means unlimited.
+/// Like [`integer`], but `null` yields `Some(None)`, which removes a limit.
 pub(crate) fn nullable_integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<Option<N>>, D::Error> {
@@ -205,6 +208,7 @@ pub(crate) fn nullable_integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
     Ok(Some(number.map(|Integer(number)| number)))
 }
 
+/// An unsigned integer that may be written as a float without a fraction.
 struct Integer<N>(N);
 
 impl<'de, N: TryFrom<u64>> Deserialize<'de> for Integer<N> {
@@ -213,7 +217,7 @@ impl<'de, N: TryFrom<u64>> Deserialize<'de> for Integer<N> {
             D::Error::custom(format!("{number} is not an integer in the allowed range"))
         };
         let number = serde_json::Number::deserialize(value)?;
-        // From 2^53, a float does not identify a single integer.
+        // From 2^53 upward, a float no longer identifies a single integer.
         let float = number.as_f64().filter(|candidate| {
             candidate.fract() == 0.0 && (0.0..9_007_199_254_740_992.0).contains(candidate)
         });

@@ -15,7 +15,7 @@ use crate::{
     workers::Worker,
 };
 
-/// The longest text that a search looks for.
+/// The maximum length of the `text` parameter of a search.
 const TEXT_BYTES_MAX: usize = 1_000;
 
 /// What happened to a message.
@@ -163,7 +163,7 @@ pub struct SearchQuery {
     pub id: Option<JobId>,
     /// Text that the body contains.
     pub text: Option<String>,
-    /// Only finished messages. Excludes `list.state`.
+    /// Search only finished messages. It cannot be combined with `list.state`.
     pub only_finished: bool,
     /// The parameters that a search shares with a list. Without a state, all states are searched.
     pub list: MessageQuery,

@@ -1,4 +1,4 @@
-//! Deserializers for JSON as programs in other languages write it.
+//! Lenient deserializers for the JSON that clients in other languages commonly produce.
 
 use std::{fmt, marker::PhantomData};
 
@@ -48,14 +48,14 @@ pub(crate) fn or_default<'de, T: Deserialize<'de> + Default, D: Deserializer<'de
     Option::deserialize(value).map(Option::unwrap_or_default)
 }
 
-/// An [`Object`] or `null`.
+/// Deserializes an [`Object`] or `null`.
 pub(crate) fn optional_object<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<T>, D::Error> {
     Ok(Option::<Object<T>>::deserialize(value)?.map(|Object(object)| object))
 }
 
-/// An array of [`Object`]s, or `null`.
+/// Deserializes an array of [`Object`]s, or `null`.
 pub(crate) fn optional_objects<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<Vec<T>>, D::Error> {
@@ -63,21 +63,22 @@ pub(crate) fn optional_objects<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     Ok(objects.map(|objects| objects.into_iter().map(|Object(object)| object).collect()))
 }
 
-/// As [`optional_objects`], where `null` means none.
+/// Like [`optional_objects`], but `null` yields an empty list.
 pub(crate) fn objects<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Vec<T>, D::Error> {
     optional_objects(value).map(Option::unwrap_or_default)
 }
 
-/// An error text or `null`. Truncating a string in JavaScript can leave half a surrogate pair, which is replaced.
+/// Deserializes an error text or `null`. Truncating a string in JavaScript can leave half a surrogate pair, which
+/// becomes replacement characters.
 pub(crate) fn optional_text<'de, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<String>, D::Error> {
     Ok(Option::<LossyText>::deserialize(value)?.map(|LossyText(text)| text))
 }
 
-/// As [`optional_text`], where `null` means empty.
+/// Like [`optional_text`], but `null` yields an empty string.
 pub(crate) fn text<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
     optional_text(value).map(Option::unwrap_or_default)
 }

@@ -107,13 +107,14 @@ pub struct Message {
 }
 
 impl Message {
-    /// Sets the body, and the attributes in its trailer.
+    /// Sets the body, and the SQS message attributes that are stored in the body's `trailer`.
     pub fn set_content(&mut self, body: &[u8], trailer: &[u8], encoding: Encoding) {
         self.set_body(body, encoding);
         self.attributes = SqsMetadata::from_trailer(trailer).attributes;
     }
 
-    /// Sets the body. JSON is embedded as text, so numbers of any length are preserved.
+    /// Sets `body` if `encoding` is automatic and the bytes are JSON, and `body_base64` otherwise. JSON is embedded as
+    /// text, so numbers of any length are preserved.
     pub fn set_body(&mut self, body: &[u8], encoding: Encoding) {
         self.body = match encoding {
             Encoding::Auto => serde_json::from_slice(body).ok(),

@@ -147,7 +147,7 @@ pub(crate) fn complete_document<'a>(
     routes: impl Iterator<Item = &'a Route>,
 ) -> Value {
     document["components"]["securitySchemes"] = json!({"bearer": {"type": "http", "scheme": "bearer", "description": "A token from `trellis token create`"}});
-    // The empty alternative stands for a port that requires no token.
+    // The empty alternative makes the token optional, for a port that requires none.
     document["security"] = json!([{"bearer": []}, {}]);
     for route in routes {
         let operation = &mut document["paths"][route.path][route.method.as_str().to_lowercase()];
@@ -156,8 +156,9 @@ pub(crate) fn complete_document<'a>(
         {
             parameters.extend(precondition_headers());
         }
-        // An optional body may be omitted or `null`. Generators fail on the union with which utoipa says so, and on a
-        // nullable component, but ignore a type next to a reference. The component's own type would exclude `null`.
+        // An optional body may be omitted or `null`. utoipa describes that with `oneOf`, on which client generators
+        // fail, as they do on a nullable component. They ignore a `type` next to a `$ref`, so that form is used
+        // instead. The component's own `type` is removed because it would exclude `null`.
         if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
             && let Some(Value::Array(alternatives)) = schema.get("oneOf")
             && let Some(object) = alternatives
@@ -178,7 +179,8 @@ pub(crate) fn complete_document<'a>(
     document
 }
 
-/// Rules between fields are written with `if`, because generators would turn `anyOf` into separate types.
+/// Adds the schema rules that utoipa cannot derive. Rules between fields use `if`, because client generators would turn
+/// `anyOf` into separate types.
 fn add_constraints(schemas: &mut Value) {
     let message = &mut schemas["NewMessage"];
     message["if"] = json!({"required": ["body_base64"]});
@@ -194,7 +196,7 @@ fn add_constraints(schemas: &mut Value) {
         json!({"type": "string", "pattern": "^[!#$%&'*+.^_`|~0-9A-Za-z-]+$"});
     headers["additionalProperties"] = json!({"type": "string", "pattern": "^[ -~]*$"});
 
-    // `ChangedSettings` is also an optional body, so it has no type of its own.
+    // `ChangedSettings` is also used as an optional body, so `complete_document` has removed its `type`.
     schemas["ProposedChange"]["properties"]["settings"]["type"] = json!("object");
 }
 
@@ -213,7 +215,8 @@ fn precondition_headers() -> [Value; 2] {
     ]
 }
 
-/// utoipa describes `u32` as `int32`, which cannot hold the upper half of its range.
+/// Changes the format `int32` to `int64` unless a `maximum` makes the value fit. utoipa describes `u32` as `int32`,
+/// which cannot hold the upper half of its range.
 fn widen_integers(value: &mut Value) {
     let fits = value
         .get("maximum")

@@ -16,14 +16,15 @@ use crate::{
     tokens::Access,
 };
 
-/// Everything except the unreserved characters of RFC 3986.
+/// The characters that are escaped in a path parameter: all except the unreserved characters of RFC 3986.
 const PERCENT_ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
 
-/// The types of one route. `()` stands for a part that the route does not have and ignores.
+/// An API operation: a route, and the types of its request and response. `()` stands for a part that the route does not
+/// have, and that is ignored in a request.
 pub trait Operation: Clone + Debug + Send + Sync + 'static {
     /// The path parameters.
     type Path: PathParams + Clone + Debug + Send;
@@ -65,7 +66,7 @@ pub struct Route {
     pub placement: Placement,
     /// Whether `If-Match` and `If-None-Match` apply.
     pub is_conditional: bool,
-    /// Whether its request may exceed the usual size limit.
+    /// Whether the request body has the larger size limit of imports.
     pub is_large: bool,
 }
 
@@ -79,7 +80,7 @@ impl Route {
     }
 }
 
-/// The queues on which a route requires its permission.
+/// The queues on which a caller needs a route's permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// The queue in the path.
@@ -90,18 +91,19 @@ pub enum Scope {
     AllQueues,
 }
 
-/// The group that executes a request.
+/// The Raft group (shard) that executes a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// The owner of the queue in the path.
+    /// The group that owns the queue in the path.
     QueueOwner,
-    /// The owner of the schedule's queue.
+    /// The group that owns the schedule's queue.
     ScheduleOwner,
     /// The group that assigned the message ID in the path.
     MessageOwner,
     /// The group that stores tokens.
     TokenGroup,
-    /// The group that receives it, which merges the results of the others.
+    /// The group that receives the request. If the operation needs data of the other groups, it queries them and merges
+    /// the results.
     AllGroups,
 }
 
@@ -220,7 +222,7 @@ impl PathParams for () {
     }
 }
 
-/// `{queue}`
+/// The parameter `{queue}`.
 impl PathParams for TubeName {
     fn values(&self) -> Vec<&str> {
         vec![self.as_str()]
@@ -231,7 +233,7 @@ impl PathParams for TubeName {
     }
 }
 
-/// `{id}`
+/// The parameter `{id}`.
 impl PathParams for String {
     fn values(&self) -> Vec<&str> {
         vec![self]
@@ -254,7 +256,7 @@ impl<A: PathParams, B: PathParams> PathParams for (A, B) {
 
 /// The query parameters of a route.
 pub trait QueryParams: Sized {
-    /// The query string.
+    /// Encodes the parameters as a query string.
     fn encode(&self) -> String;
     /// Parses a query string.
     fn decode(query: &str) -> Result<Self, Problem>;

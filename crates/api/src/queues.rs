@@ -36,7 +36,7 @@ pub struct Queue {
     #[schema(value_type = SqsSettings, required = false)]
     pub sqs: Option<SqsSettings>,
     /// The number of queues that use this one as their dead-letter queue.
-    // `None` from earlier releases, which do not report it.
+    // This is `None` in responses of earlier releases, which do not report it.
     #[schema(value_type = u32, required = true)]
     pub dead_letter_sources: Option<u32>,
     /// Messages available for delivery.

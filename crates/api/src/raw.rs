@@ -20,7 +20,7 @@ pub struct RawRequest {
     pub method: Method,
     /// The percent-encoded path and query.
     pub target: String,
-    /// Operations read only [`Self::HEADERS`].
+    /// The headers. Only those in [`Self::HEADERS`] affect an operation and are forwarded to other groups.
     pub headers: HeaderMap,
     /// The body.
     pub body: Bytes,

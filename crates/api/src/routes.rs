@@ -32,7 +32,8 @@ use crate::{
     workers::{WorkerQuery, Workers},
 };
 
-/// Each entry has this form:
+/// Defines the operation types, [`OperationId`], [`ROUTES`] and the OpenAPI paths. An entry's doc comment becomes its
+/// summary and description in the OpenAPI document. Each entry has this form:
 ///
 /// ```text
 /// Name(path parameters, query, body) -> response {
@@ -508,7 +509,7 @@ pub fn openapi() -> serde_json::Value {
     )
 }
 
-/// Finds the route of a request.
+/// Finds the route of a request, and its path parameters. `HEAD` matches the `GET` route.
 pub fn find(request: &RawRequest) -> Option<(OperationId, &'static Route, Params<'_>)> {
     type Methods = Vec<&'static (OperationId, Route)>;
     static ROUTER: LazyLock<matchit::Router<Methods>> = LazyLock::new(|| {

@@ -12,7 +12,7 @@ use crate::{
     raw::Params,
 };
 
-/// The `{schedule}` of a path.
+/// The path parameter `{schedule}`.
 #[derive(Clone, Debug)]
 pub struct ScheduleName(pub String);
 
@@ -23,13 +23,15 @@ impl PathParams for ScheduleName {
 
     fn decode(params: &Params<'_>) -> Result<Self, Problem> {
         let name = params.get("schedule")?;
-        // Any schedule may later get a URL, and with it a queue of its own.
+        // Any schedule may later get a URL, and with it a queue of its own, so its name must be valid as part of a
+        // queue name.
         schedule_queue_name(&name)?;
         Ok(Self(name))
     }
 }
 
-/// The queue of a schedule that sends to a URL.
+/// Returns the name of the queue through which the schedule `name` sends webhooks. Fails if `name` is not a valid
+/// schedule name.
 pub fn schedule_queue_name(name: &str) -> Result<TubeName, Problem> {
     let queue = TubeName::parse(format!("{SCHEDULE_QUEUE_PREFIX}{name}").as_bytes());
     let max = limits::TUBE_NAME_BYTES_MAX - SCHEDULE_QUEUE_PREFIX.len();

@@ -17,10 +17,11 @@ use crate::{
 
 /// The default and maximum page size.
 pub const PAGE_SIZE_MAX: usize = 100;
-/// Ten years.
+/// The maximum of `older_s`: ten years.
 const AGE_SECONDS_MAX: u64 = 315_360_000;
 
-/// Conditions on messages. An empty filter matches all. Selections contain this encoding.
+/// Conditions on messages. An empty filter matches all. Selection tokens contain the serialized filter, so its field
+/// names are a format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Filter {
@@ -165,7 +166,7 @@ impl Filter {
 /// The query of a list of messages.
 #[derive(Clone, Debug, Default)]
 pub struct MessageQuery {
-    /// Default: ready.
+    /// The state to list. Default: ready.
     pub state: Option<MessageState>,
     /// Conditions on the messages.
     pub filter: Filter,
@@ -234,7 +235,7 @@ impl QueryParams for MessageQuery {
             .iter()
             .map(|(name, value)| (format!("label.{name}"), value))
             .collect();
-        // Earlier releases refuse `encoding` here.
+        // The default is omitted, because earlier releases refuse the parameter `encoding` in this query.
         let encoding = Some(encoding).filter(|requested| !requested.is_auto());
         let named = (
             ("state", state),

@@ -239,7 +239,7 @@ pub(crate) fn labels() -> Schema {
 }
 
 impl NewMessages {
-    /// The messages of either form of request.
+    /// Returns the messages of the request, whether it has a single one or a batch.
     pub fn into_messages(self) -> Result<Vec<NewMessage>, Problem> {
         let Self {
             messages,
@@ -267,7 +267,7 @@ impl NewMessages {
                 dedup_id,
             }]);
         };
-        // Generated clients write `null` for the body that they do not use.
+        // Generated clients send `"body": null` along with a batch, so that does not count as a body.
         let is_batch_only = body.is_none_or(|body| body.get() == "null")
             && body_base64.is_none()
             && delay_s.or(priority).is_none()

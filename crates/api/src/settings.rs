@@ -12,16 +12,16 @@ use crate::{
     sqs::SqsSettings,
 };
 
-/// The longest delay or timeout, in seconds.
+/// The longest retry delay or processing timeout: 12 hours.
 const DURATION_SECONDS_MAX: u32 = 43_200;
-/// The longest retention, in seconds: ten years.
+/// The longest retention of messages or history: ten years.
 const RETENTION_SECONDS_MAX: u32 = 315_360_000;
 /// The largest integer that all JSON parsers represent exactly.
 const JSON_INTEGER_MAX: u64 = (1 << 53) - 1;
-/// The smallest size limit of a history.
+/// The minimum of the setting `history_bytes`.
 const HISTORY_BYTES_MIN: u64 = 65_536;
 
-/// The most deliveries per interval or burst.
+/// The maximum of the settings `rate.starts` and `rate.burst`.
 const RATE_DELIVERIES_MAX: u32 = 1_000_000;
 
 /// All settings of a queue.
@@ -55,7 +55,7 @@ pub struct Settings {
     pub per_key: PerKey,
     /// Whether the queue refuses new messages.
     pub closed: bool,
-    // These two are omitted unless set, so that a client can pass the settings on to an earlier release.
+    // The two history settings are omitted unless set, so that a client can pass the settings on to an earlier release.
     /// Seconds for which finished messages and attempts are kept. Omitted if the queue keeps no history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u32, required = false)]
@@ -305,17 +305,14 @@ pub fn setting_names() -> Vec<String> {
         ..Policy::default()
     };
     let mut names: Vec<_> = settings_json(&policy).keys().cloned().collect();
-    // A `Map` is sorted by name; only the text keeps the order of the fields.
+    // A `Map` is sorted by name, so the order of the fields is taken from the serialized text.
     let text = serde_json::to_string(&Settings::from(&policy)).unwrap_or_default();
     names.sort_by_key(|name| text.find(&format!("\"{name}\":")));
     names
 }
 
-/// Validates types and ranges of queue settings as the API does, without a cluster.
-///
-/// # Errors
-///
-/// A message that names the first invalid setting.
+/// Validates the types and ranges of queue settings as the API does, without a cluster. The error names the first
+/// invalid setting.
 pub fn validate_settings(settings: &Map<String, Value>) -> Result<(), String> {
     for (name, value) in settings {
         let changes = ChangedSettings::deserialize(json!({ name: value }));
@@ -358,7 +355,7 @@ impl ChangedSettings {
             history_bytes,
             sqs,
         } = self.clone();
-        // These are not part of the policy.
+        // The SQS settings are not part of the policy, so they are only validated here.
         sqs.unwrap_or_default().check_ranges()?;
         let mut policy = base.clone();
         if let Some(max) = max_retries {
@@ -455,7 +452,8 @@ impl Rate {
     fn into_policy_rate(self) -> Result<managed::Rate, Problem> {
         let deliveries = check_range("rate.starts", self.starts, 1..=RATE_DELIVERIES_MAX)?;
         let per = check_range("rate.per_s", self.per_s, 1..=86_400)?;
-        // An empty bucket is refilled after 100 ms, and tokens beyond the burst are lost.
+        // The default burst is the allowance of 200 ms. An empty token bucket is refilled only after at least 100 ms,
+        // and tokens beyond the burst are lost, so a much smaller burst would not reach the rate.
         let burst = self.burst.unwrap_or(deliveries.div_ceil(per * 5));
         Ok(managed::Rate {
             deliveries,

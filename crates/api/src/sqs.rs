@@ -1,4 +1,4 @@
-//! What makes a queue behave as SQS clients expect, whichever interface creates it.
+//! The settings that make a queue behave as SQS clients expect, whichever interface creates it.
 
 use serde::{Deserialize, Serialize};
 use trellis_queue::managed::{ExhaustedAction, PerKeyPolicy, Policy};
@@ -101,12 +101,13 @@ impl SqsSettings {
     }
 }
 
-/// Whether SQS clients take a queue of this name for a FIFO queue.
+/// Whether SQS clients treat a queue with this name as a FIFO queue.
 pub fn has_fifo_name(name: &TubeName) -> bool {
     name.as_str().ends_with(FIFO_SUFFIX)
 }
 
-/// The policy of a new SQS queue. The default retention would discard the old jobs of a tube that `has_jobs`.
+/// The policy of a new SQS queue. A tube that already has jobs gets no retention, because the default one would discard
+/// its old jobs.
 pub fn default_policy(name: &TubeName, has_jobs: bool) -> Policy {
     let policy = Policy {
         retention: (!has_jobs).then_some(RETENTION_DEFAULT),
@@ -115,7 +116,8 @@ pub fn default_policy(name: &TubeName, has_jobs: bool) -> Policy {
     converted_policy(name, policy, false)
 }
 
-/// Gives an existing queue the retries and the order of SQS. It keeps its limits, retention and dead-letter queue.
+/// Adapts an existing policy to SQS: no retry delay, fair keys, and ordered keys for a FIFO name. Retries are unlimited
+/// unless there is a dead-letter queue. The other limits, the retention and the dead-letter queue are kept.
 pub fn converted_policy(name: &TubeName, policy: Policy, has_dead_letter_queue: bool) -> Policy {
     Policy {
         max_retries: policy.max_retries.filter(|_| has_dead_letter_queue),
@@ -130,7 +132,8 @@ pub fn converted_policy(name: &TubeName, policy: Policy, has_dead_letter_queue: 
     }
 }
 
-/// How a queue would drop or reorder messages in a way that no SQS attribute shows, if it would.
+/// Describes how the queue would drop or reorder messages without any SQS attribute showing it. Returns `None` if it
+/// would not.
 pub fn mismatch(name: &TubeName, policy: &Policy) -> Option<&'static str> {
     if policy.drops_exhausted() {
         Some("drops messages that exhaust their retries")

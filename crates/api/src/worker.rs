@@ -1,4 +1,5 @@
-//! The frames of `/v1/work`. Groups exchange the same frames for remote workers.
+//! The WebSocket frames of `/v1/work`. Groups exchange the same frames when a worker subscribes to another group's
+//! queue.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,13 +30,13 @@ pub struct WorkerFrame {
     /// The batch to settle.
     #[serde(default, deserialize_with = "optional_integer")]
     pub batch: Option<u64>,
-    /// Leases that succeeded despite `error`.
+    /// The leases to acknowledge even though `error` is set.
     #[serde(default, deserialize_with = "or_default")]
     pub ack: Vec<String>,
-    /// Leases that failed.
+    /// The leases to report as failed.
     #[serde(default, deserialize_with = "or_default")]
     pub retry: Vec<String>,
-    /// Fails all leases that are not in `ack`.
+    /// The error text. If it is set, all leases that are not in `ack` fail.
     #[serde(default, deserialize_with = "optional_text")]
     pub error: Option<String>,
     /// The minimum retry delay.

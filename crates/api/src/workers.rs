@@ -1,4 +1,4 @@
-//! Workers, and what they hold.
+//! Workers, and the messages that they have in flight.
 
 use http::HeaderName;
 use serde::{Deserialize, Serialize};
@@ -48,7 +48,7 @@ pub enum Protocol {
 }
 
 impl Worker {
-    /// Stands for all workers that were not recorded.
+    /// The placeholder for workers whose identity was not recorded.
     pub const UNKNOWN: Self = Self {
         protocol: Protocol::Unknown,
         address: String::new(),

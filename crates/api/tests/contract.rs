@@ -28,7 +28,7 @@ fn the_openapi_document_has_every_route() {
     assert_eq!(documented, routes.collect());
 }
 
-/// Each error's `type` links to this section.
+/// The `type` of each error links to its section in that document.
 #[test]
 fn every_error_code_is_documented() {
     let text = include_str!("../../../docs/errors/api.md");

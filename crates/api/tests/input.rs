@@ -1,4 +1,4 @@
-//! Requests as programs in other languages write them.
+//! Tests that the API accepts JSON as clients in other languages write it.
 
 use serde_json::json;
 use trellis_api::{

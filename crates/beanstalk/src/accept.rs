@@ -1,3 +1,5 @@
+//! The accept loop of one listener, and the checks that a connection must pass before it gets a session.
+
 use std::{fs, io, net::IpAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -14,11 +16,12 @@ use crate::{
     socket::Socket,
 };
 
-/// A pause after an accept that failed for want of something: an accept loop that spins helps
-/// nobody (edge 143).
+/// The pause after `accept` fails for lack of a resource such as file descriptors, so that the loop does not spin (edge
+/// 143).
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Accepts connections for ever; each is served by its own task until `closed`.
+/// Accepts connections until the future is dropped. Each connection runs in its own task, which ends when `closed` is
+/// canceled.
 pub(crate) async fn run<B: NodeHandle>(
     listener: Arc<Listener>,
     node: B,
@@ -56,7 +59,7 @@ pub(crate) async fn run<B: NodeHandle>(
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 context.refusal_log.record(&error);
-                // Rather closed than left hanging without an answer.
+                // Free a descriptor to accept and close one connection, so that its client does not hang.
                 if context.spare_descriptor.release() {
                     if let Ok(excess) =
                         tokio::time::timeout(ACCEPT_RETRY_DELAY, listener.accept()).await
@@ -101,7 +104,7 @@ impl<B: NodeHandle> Admission<B> {
             return self.context.refusal_log.record(&reason);
         }
         if let Err(error) = socket.configure(&self.context.keep_alive) {
-            // Gone before we looked.
+            // The client has probably disconnected already.
             tracing::debug!(%error, "connection failed during setup");
             return;
         }
@@ -129,8 +132,8 @@ impl<B: NodeHandle> Admission<B> {
         }
     }
 
-    /// Serves a connection if the node lets it in. Asked before there is a task for it, so that those who are too many
-    /// hold a descriptor for a moment only.
+    /// Opens a session and spawns the connection's task. The session comes first, so that a connection over the limit
+    /// is closed at once and does not keep its descriptor.
     fn start_session(&self, socket: Socket, address: Option<IpAddr>) {
         if let Some(connection) = Connection::open(&self.node, socket, address, &self.context) {
             tracing::debug!(
@@ -143,7 +146,7 @@ impl<B: NodeHandle> Admission<B> {
     }
 }
 
-/// Closes every connection at once, so that clients try another node. Never returns.
+/// Closes every connection as soon as it is accepted, so that clients try another node. Never returns.
 pub(crate) async fn refuse_all(listener: Arc<Listener>) {
     loop {
         match listener.accept().await {
@@ -153,7 +156,7 @@ pub(crate) async fn refuse_all(listener: Arc<Listener>) {
     }
 }
 
-/// Errors of `accept` that belong to the connection that was to be accepted.
+/// Returns whether an error from `accept` concerns only one connection, so that the loop can continue at once.
 fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -163,8 +166,8 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// A descriptor kept for the moment when there is none left: given up, it lets one connection be
-/// accepted, which is then closed.
+/// A file descriptor kept in reserve. When the process has no other, releasing it allows one connection to be accepted
+/// and closed.
 #[derive(Debug)]
 pub(crate) struct SpareDescriptor(Mutex<Option<fs::File>>);
 

@@ -1,21 +1,23 @@
-//! Bounds items that each connection may have many of, across all connections.
+//! Limits the total number of some per-connection item, such as pipelined commands or watched tubes.
+//!
+//! Each connection is guaranteed a few items, and takes further ones from a shared pool.
 
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
 };
 
-/// Every connection may have this many items, so that no client can block another.
+/// Every connection may have this many items even if the pool is empty, so that no client can block another.
 const GUARANTEED_ITEMS: usize = 8;
 
-/// The items that connections have beyond their guaranteed ones.
+/// Counts the items that connections have beyond their guaranteed ones.
 #[derive(Debug)]
 pub(crate) struct AllowancePool {
     max: usize,
     used: AtomicUsize,
 }
 
-/// The items of one connection. They return to the pool when this is dropped.
+/// The items of one connection. Dropping this returns them to the pool.
 #[derive(Debug)]
 pub(crate) struct Allowance {
     pool: Arc<AllowancePool>,
@@ -39,7 +41,7 @@ impl AllowancePool {
 }
 
 impl Allowance {
-    /// How many more items fit. It is 0 only while this connection has all its guaranteed items.
+    /// Returns how many more items the connection may have. This is 0 only if it already has all its guaranteed items.
     pub(crate) fn available(&self) -> usize {
         let used = self.pool.used.load(Ordering::Relaxed);
         let in_pool = self.pool.max.saturating_sub(used);

@@ -1,3 +1,10 @@
+//! The task of one connection. It reads, decodes and submits requests, and concurrently runs the writer of its
+//! [`Outbox`].
+//!
+//! Backpressure leaves input in the kernel: the reader stops while the session's pipeline, the outbox or the node's
+//! budget is full. It still watches for a half-close or reset meanwhile, because a blocked reserve must end when its
+//! client goes away.
+
 use std::{future::Future, io, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
@@ -16,19 +23,19 @@ use crate::{
     socket::Socket,
 };
 
-/// Bytes that a connection reads at first, and keeps a buffer for while it is idle.
+/// The initial read size. A connection returns to it whenever it has to wait for input.
 const READ_BYTES_MIN: usize = 2 * 1024;
 
-/// Bytes that one read takes at most; reads of a busy connection grow up to here.
+/// The limit to which the read size of a busy connection grows.
 const READ_BYTES_MAX: usize = 64 * 1024;
 
-/// How often a large body's sender is looked at.
+/// How often a connection that is waiting for a large body checks whether that body is overdue.
 const LARGE_BODY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Bytes of input up to which a connection needs no place in the budget.
+/// Buffered input up to this size is not charged to the input budget.
 const UNCOUNTED_INPUT_BYTES: usize = 4 * 1024;
 
-/// A connection that the node has let in.
+/// A connection that has a session.
 pub(crate) struct Connection<S> {
     socket: Arc<Socket>,
     outbox: Arc<Outbox>,
@@ -38,7 +45,7 @@ pub(crate) struct Connection<S> {
 }
 
 impl<S> Connection<S> {
-    /// Asks the node to let a connection in; one that it refuses is closed at once.
+    /// Opens a session for a socket. If the node refuses, this logs the reason and closes the socket.
     pub(crate) fn open<B: NodeHandle<Session = S>>(
         node: &B,
         socket: Socket,
@@ -73,7 +80,7 @@ impl<S> Connection<S> {
     }
 }
 
-/// Serves one connection until it is over, or until `closed`.
+/// Serves a connection until it ends or `closed` is canceled.
 pub(crate) async fn serve<S: SessionHandle>(
     connection: Connection<S>,
     context: Arc<FrontendContext>,
@@ -113,7 +120,7 @@ pub(crate) async fn serve<S: SessionHandle>(
                     context.refusal_log.record(&describe_foreign(protocol, address));
                     WriteEnd::Broken
                 }
-                // Answers to what stands before it are on their way, or a reserve waits there.
+                // Earlier requests may still be unanswered, and one of them may be a blocked reserve.
                 ReadEnd::Quit => tokio::select! {
                     () = closed.cancelled() => WriteEnd::Broken,
                     write_end = writing => write_end,
@@ -144,23 +151,23 @@ fn describe_foreign(protocol: ForeignProtocol, address: Option<IpAddr>) -> Strin
     }
 }
 
-/// Watches a client that is not read any more: returns when it is gone, and ends its wait when it
-/// shuts its sending side.
+/// Watches a client whose input is no longer read, and returns once its connection is broken. A half-close is reported
+/// to the session.
 async fn wait_for_disconnect<S: SessionHandle>(socket: &Socket, session: &S) {
     if let Ok(false) = socket.wait_hung_up().await {
         session.on_hang_up();
-        // Returns with an error or never.
+        // Both results mean that the connection is broken.
         drop(socket.wait_broken().await);
     }
 }
 
-/// How reading ends.
+/// Why the reader stopped.
 enum ReadEnd {
-    /// The client said `quit`: nothing behind it counts.
+    /// The client sent `quit`. Later input is ignored.
     Quit,
     /// The client speaks another protocol.
     Foreign(ForeignProtocol),
-    /// The connection is dead.
+    /// The connection failed or timed out.
     Broken,
 }
 
@@ -170,38 +177,38 @@ struct Reader<'a, S> {
     socket: &'a Socket,
     outbox: &'a Outbox,
     decoder: Decoder,
-    /// Bytes that the next read asks for.
+    /// The buffer space to provide for the next read.
     read_bytes: usize,
     /// The size of the input buffer's allocation, including the part that has been decoded.
     allocated: usize,
-    /// Kept between rounds while the connection is busy.
+    /// The decoded requests to submit. The allocation is reused while the connection is busy.
     requests: Vec<SessionRequest>,
-    /// The place in the budget of input that is not submitted yet.
+    /// Charges the input that is buffered and not yet submitted.
     input_budget: BudgetEntry<Outbox>,
     large_bodies: &'a Arc<LargeBodyLimiter>,
-    /// The place of a large body that is being read in.
+    /// Set while a large body is being received.
     large_body_permit: Option<LargeBodyPermit>,
-    /// The node has been told that the client shut its sending side, before the end of its input.
+    /// The session has already been told of a half-close.
     hung_up: bool,
-    /// The last read did not have to wait, so other connections have not had a turn.
+    /// The last read did not have to wait, so the task must yield to give other connections a turn.
     must_yield: bool,
 }
 
-/// What a round of decoding came to.
+/// Why a round of decoding stopped.
 enum DecodeOutcome {
-    /// Everything whole is submitted.
+    /// All complete requests are submitted.
     NeedMore,
-    /// A bound is reached; there may be more.
+    /// A limit was reached. More complete requests may be buffered.
     Full,
-    /// `quit` is submitted.
+    /// `quit` was submitted.
     Quit,
     /// The client speaks another protocol.
     Foreign(ForeignProtocol),
 }
 
 impl<S: SessionHandle> Reader<'_, S> {
-    /// Reads for as long as there is something to read. When the client has shut its sending side
-    /// it only waits for the connection to break: the writing half knows when all is answered.
+    /// Reads and submits requests until the input ends. After that it returns only if the connection breaks; otherwise
+    /// the writer ends the connection once all requests are answered.
     async fn run(mut self) -> ReadEnd {
         loop {
             match self.submit_buffered() {
@@ -233,12 +240,12 @@ impl<S: SessionHandle> Reader<'_, S> {
         self.large_body_permit = None;
         self.session.on_input_ended();
         self.outbox.on_input_ended();
-        // Returns at once with an error, or never: then the writing half ends the connection.
+        // If the connection does not break, the writer finishes and this future is dropped.
         drop(self.socket.wait_broken().await);
         ReadEnd::Broken
     }
 
-    /// Decodes everything whole that has arrived and submits it at once.
+    /// Decodes and submits the complete requests in the input buffer, as far as the limits allow.
     fn submit_buffered(&mut self) -> DecodeOutcome {
         loop {
             let available = self.outbox.submit_capacity();
@@ -295,7 +302,7 @@ impl<S: SessionHandle> Reader<'_, S> {
         }
     }
 
-    /// Waits until more may be submitted.
+    /// Waits until both the outbox and the session accept more requests.
     async fn wait_for_capacity(&mut self) -> io::Result<()> {
         let (session, outbox) = (self.session, self.outbox);
         self.while_connected(async {
@@ -307,8 +314,8 @@ impl<S: SessionHandle> Reader<'_, S> {
         .await
     }
 
-    /// Waits for `room` without reading, and notices when the client hangs up meanwhile: unread
-    /// input would hide it.
+    /// Awaits `future` without reading, and fails if the connection breaks first. It watches for a half-close
+    /// explicitly, because unread input would hide the end of the stream.
     async fn while_connected<T>(&mut self, future: impl Future<Output = T>) -> io::Result<T> {
         tokio::pin!(future);
         if !self.hung_up {
@@ -319,8 +326,8 @@ impl<S: SessionHandle> Reader<'_, S> {
                     if is_broken? {
                         return Err(io::ErrorKind::ConnectionReset.into());
                     }
-                    // Whoever waits in a reserve is answered now (protocol 1.10); what is still
-                    // unread is read, carried out and answered all the same.
+                    // A blocked reserve ends now (protocol 1.10). The unread requests are still read and executed
+                    // later.
                     self.hung_up = true;
                     self.session.on_hang_up();
                 }
@@ -333,7 +340,7 @@ impl<S: SessionHandle> Reader<'_, S> {
         }
     }
 
-    /// Reads once; 0 is the end of the input.
+    /// Reads once into the decoder's buffer. Returns 0 at the end of the input.
     async fn read(&mut self) -> io::Result<usize> {
         let missing = self.decoder.pending_body_bytes();
         let wanted = match missing {
@@ -348,7 +355,7 @@ impl<S: SessionHandle> Reader<'_, S> {
         };
         let mut waited = false;
         loop {
-            // The node may have filled up since the last round. Until it has room, input stays in the kernel.
+            // The node may have filled up since the last round. Until it has capacity, input stays in the kernel.
             if !self.session.may_read() {
                 self.shrink();
                 self.wait_for_capacity().await?;
@@ -359,7 +366,7 @@ impl<S: SessionHandle> Reader<'_, S> {
                 continue;
             }
             let buffer = self.decoder.buffer_mut();
-            // Making room for more than the rest of a long body would double its buffer.
+            // Reserving more than the rest of a long body would double its buffer.
             let spare = buffer.capacity() - buffer.len();
             if buffer.len() <= UNCOUNTED_INPUT_BYTES
                 || missing.is_none_or(|remaining| remaining > spare)
@@ -392,7 +399,7 @@ impl<S: SessionHandle> Reader<'_, S> {
         }
     }
 
-    /// Counts the input that a round has left in the buffer.
+    /// Charges the input that is still buffered to the input budget.
     fn count_input(&mut self) {
         let bytes = match self.decoder.buffered() {
             ..=UNCOUNTED_INPUT_BYTES => 0,
@@ -401,7 +408,7 @@ impl<S: SessionHandle> Reader<'_, S> {
         self.input_budget.set(bytes, true, self.outbox.evictable());
     }
 
-    /// Waits until more of the body under way may be read in.
+    /// Waits until the node has capacity for the body that is being received. A large body also needs a permit.
     async fn admit_body(&mut self) -> io::Result<()> {
         let (session, body_bytes) = (
             self.session,
@@ -419,8 +426,8 @@ impl<S: SessionHandle> Reader<'_, S> {
         Ok(())
     }
 
-    /// Waits for more to read. A large body that comes too slowly ends the connection if others
-    /// wait for its place.
+    /// Waits until the socket is readable. Fails if a large body is overdue while other connections are waiting for its
+    /// permit.
     async fn readable(&self) -> io::Result<()> {
         let Some(permit) = &self.large_body_permit else {
             return self.socket.readable().await;
@@ -435,13 +442,14 @@ impl<S: SessionHandle> Reader<'_, S> {
         }
     }
 
-    /// Gives memory back before a wait that may last for hours.
+    /// Shrinks the buffers before a wait for input, which may last for hours.
     fn release_idle_memory(&mut self) {
         self.shrink();
         self.read_bytes = READ_BYTES_MIN;
     }
 
-    /// Frees a mostly empty input buffer, because the budget counts only its contents. A body will fill its buffer.
+    /// Shrinks a mostly empty input buffer, because the budget counts only its contents. The buffer of a partly
+    /// received body is kept, since the rest will fill it.
     fn shrink(&mut self) {
         let is_body = self.decoder.pending_body_bytes().is_some();
         let buffer = self.decoder.buffer_mut();

@@ -1,3 +1,5 @@
+//! Converts a session's replies to the beanstalkd wire format.
+
 use bytes::{Bytes, BytesMut};
 use trellis_node::{PinnedBody, SessionReply};
 use trellis_types::JobId;
@@ -5,35 +7,33 @@ use trellis_wire::beanstalk::{Reply, yaml};
 
 use crate::stats;
 
-/// An answer as the wire knows it: a reply that can be written now, or one whose body is still to
-/// be fetched.
+/// A session's reply, converted to the beanstalkd protocol.
 pub(crate) enum EncodedReply {
-    /// All of it is here.
+    /// The reply can be written as it is.
     Complete(Reply),
-    /// Its body is somewhere else.
+    /// The reply includes a job body, which may have to be read from disk first.
     NeedsBody(PendingBodyReply),
 }
 
-/// A reply whose body is read when the socket has room for it.
+/// A `RESERVED` or `FOUND` reply whose body is pinned but not loaded yet.
 pub(crate) struct PendingBodyReply {
-    /// `RESERVED`, else `FOUND`.
+    /// True for `RESERVED`, and false for `FOUND`.
     is_reserved: bool,
     job: JobId,
     body: PinnedBody,
 }
 
 impl PendingBodyReply {
-    /// The job whose body is owed, for the log.
     pub(crate) fn job(&self) -> JobId {
         self.job
     }
 
-    /// Bytes of the body.
+    /// Returns the size of the body.
     pub(crate) fn bytes(&self) -> usize {
         self.body.bytes() as usize
     }
 
-    /// Bytes of memory that it takes up.
+    /// Returns the bytes of memory that the pinned body occupies.
     pub(crate) fn memory_bytes(&self) -> usize {
         if self.body.holds_memory() {
             self.bytes()
@@ -42,12 +42,12 @@ impl PendingBodyReply {
         }
     }
 
-    /// The reply, if its body is in memory.
+    /// Returns the complete reply if its body is in memory.
     pub(crate) fn in_memory(&self) -> Option<Reply> {
         self.body.in_memory().map(|body| self.with_body(body))
     }
 
-    /// The reply; reads the body from disk and may block.
+    /// Returns the complete reply. This may block to read the body from disk.
     pub(crate) fn read(&self) -> std::io::Result<Reply> {
         self.body.read().map(|body| self.with_body(body))
     }
@@ -62,7 +62,7 @@ impl PendingBodyReply {
     }
 }
 
-/// Translates one answer. Source: protocol 3.1.
+/// Converts a session's reply (protocol 3.1).
 pub(crate) fn to_wire(reply: SessionReply) -> EncodedReply {
     EncodedReply::Complete(match reply {
         SessionReply::Reserved { job, body } => {
@@ -95,7 +95,7 @@ pub(crate) fn to_wire(reply: SessionReply) -> EncodedReply {
         SessionReply::NotFound => Reply::NotFound,
         SessionReply::OutOfMemory => Reply::OutOfMemory,
         SessionReply::InternalError => Reply::InternalError,
-        // For a moment: the client is about to be told to connect again.
+        // This is temporary: the node is about to close the connection, and the client's next one gets a router.
         SessionReply::WrongGroup => Reply::Draining,
         SessionReply::Draining => Reply::Draining,
         SessionReply::JobStats(view) => Reply::Ok(stats::job(&view)),
@@ -109,17 +109,17 @@ pub(crate) fn to_wire(reply: SessionReply) -> EncodedReply {
             Reply::Ok(list.finish())
         }
         SessionReply::Invalid(error) => error.into(),
-        // Nobody asks for these here.
+        // No beanstalkd command has these replies.
         SessionReply::Managed(_) | SessionReply::Pulled(_) => Reply::InternalError,
     })
 }
 
-/// Bodies up to this many bytes are copied behind their line, so that the reply goes out as one
-/// segment; longer ones are written from where they are.
+/// Bodies up to this size are copied after their reply line, so that the reply is one contiguous buffer. Larger ones
+/// are written without copying.
 pub(crate) const COPIED_BODY_BYTES_MAX: usize = 32 * 1024;
 
-/// Appends a whole reply to `out`, except for a long body, which is handed back: behind it comes
-/// its CRLF.
+/// Appends a reply to `out`. For a large body it appends only the reply line and returns the body, which the caller
+/// must write next, followed by CRLF.
 pub(crate) fn append_reply(reply: &Reply, out: &mut BytesMut) -> Option<Bytes> {
     match reply.body() {
         Some(body) if body.len() > COPIED_BODY_BYTES_MAX => {

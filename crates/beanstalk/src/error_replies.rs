@@ -1,10 +1,12 @@
+//! Counts error replies by protocol keyword, for metrics.
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use trellis_node::SessionReply;
 use trellis_wire::beanstalk::ProtocolError;
 
-/// The replies that tell a client that something was not done, in the protocol's words. Not among them: `TIMED_OUT` and
-/// `DEADLINE_SOON`, which are what a worker asked for.
+/// The keywords of the error replies. `TIMED_OUT` and `DEADLINE_SOON` are not included, because they are normal results
+/// of a reserve.
 const ERROR_KEYWORDS: [&str; 9] = [
     "BAD_FORMAT",
     "UNKNOWN_COMMAND",
@@ -17,18 +19,18 @@ const ERROR_KEYWORDS: [&str; 9] = [
     "DRAINING",
 ];
 
-/// How often the clients of a door were told each of them, since the start.
+/// The number of error replies of each kind that the frontend has sent since it started.
 #[derive(Debug, Default)]
 pub struct ErrorReplies([AtomicU64; ERROR_KEYWORDS.len()]);
 
 impl ErrorReplies {
-    /// Each word and how often it was said.
+    /// Returns each error keyword with its count.
     pub fn counts(&self) -> Vec<(&'static str, u64)> {
         let counts = self.0.iter().map(|count| count.load(Ordering::Relaxed));
         ERROR_KEYWORDS.into_iter().zip(counts).collect()
     }
 
-    /// Counts an answer if it is an error.
+    /// Counts a reply if it is an error.
     pub(crate) fn record(&self, reply: &SessionReply) {
         let index = match reply {
             SessionReply::Invalid(ProtocolError::BadFormat) => 0,

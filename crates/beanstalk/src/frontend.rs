@@ -1,3 +1,9 @@
+//! The frontend's settings and life cycle.
+//!
+//! Addresses are bound at startup, so that configuration errors appear early, but they listen only while the node
+//! serves clients. When the node stops serving, the frontend closes its listeners and connections, so that clients move
+//! to another node (design 7.6).
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -32,40 +38,41 @@ use crate::{
     socket::{Socket, Stream},
 };
 
-/// What an operator may change about the door.
+/// The settings of a [`Frontend`].
 #[derive(Clone, Debug)]
 pub struct FrontendSettings {
-    /// Where clients connect; at least one.
+    /// The addresses to listen on.
     pub listen: Vec<Listen>,
-    /// From where they may, over TCP; whoever else connects is closed before a byte is read.
+    /// The networks from which TCP clients may connect. Other connections are closed before any request is read.
     pub allow: AllowList,
     /// Networks whose connections must start with a PROXY header; empty for none. [`Self::allow`] then applies to the
     /// address in the header.
     pub proxies: AllowList,
-    /// Longest job body in bytes.
+    /// The size limit of a job's body.
     pub body_bytes_max: u32,
-    /// How a vanished client is noticed.
+    /// The TCP settings that detect vanished clients.
     pub keep_alive: KeepAlive,
-    /// Bytes of replies that may be in memory for slow readers, all of them together, before the
-    /// connection whose client has taken nothing for longest is closed. Bodies that are on disk
-    /// wait there until there is room.
+    /// The memory limit for the unsent replies of all connections together. Above it, the connection that has made no
+    /// progress for longest is closed. Bodies on disk stay there until they fit.
     pub unsent_reply_bytes_max: usize,
-    /// Whoever takes nothing for so long, and keeps replies in memory, is closed when others need
-    /// the room to be fetched into.
+    /// A connection whose buffered replies make no progress for this long may be closed, to free memory for bodies that
+    /// other connections must fetch from disk.
     pub stall_timeout: Duration,
-    /// Bytes of unfinished bodies and of commands that wait to be submitted, of all clients together, before the
+    /// The memory limit for the partial bodies and unsubmitted commands of all connections together. Above it, the
     /// connection that has stalled for longest is closed.
     pub input_bytes_max: usize,
-    /// Bytes of large bodies that are read in at the same time; one is, however large.
+    /// The limit on the total size of the large bodies that are being received. A single body may exceed it.
     pub large_bodies_bytes_max: usize,
-    /// Pipelined commands of all connections together, beyond a few for each. At the limit, pipelines are shorter.
+    /// The limit on the pipelined commands of all connections together, beyond a few guaranteed to each. At the limit,
+    /// pipelines get shorter.
     pub pipelined_commands_max: usize,
-    /// Watched tubes of all connections together, beyond a few for each. At the limit, `watch` gets `OUT_OF_MEMORY`.
+    /// The limit on the watched tubes of all connections together, beyond a few guaranteed to each. At the limit,
+    /// `watch` gets `OUT_OF_MEMORY`.
     pub watches_max: usize,
 }
 
 impl FrontendSettings {
-    /// The defaults for these addresses.
+    /// Returns the default settings for these addresses.
     pub fn new(listen: Vec<Listen>) -> Self {
         Self {
             listen,
@@ -83,23 +90,23 @@ impl FrontendSettings {
     }
 }
 
-/// How a vanished client is noticed (design 7).
+/// The TCP keepalive settings that detect vanished clients (design 7.7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeepAlive {
-    /// A silent socket is first probed after this long; whole seconds.
+    /// The idle time before the first probe, in whole seconds.
     pub idle: Duration,
-    /// Between two probes; whole seconds.
+    /// The time between probes, in whole seconds.
     pub interval: Duration,
-    /// So many unanswered probes end the connection.
+    /// The number of unanswered probes that ends the connection.
     pub probes: u32,
-    /// So long may bytes stay unacknowledged, or a client's window stay shut; longer, if the probes
+    /// How long sent data may stay unacknowledged, or the client's receive window closed. It is raised if the probes
     /// take longer.
     pub user_timeout: Duration,
 }
 
 impl KeepAlive {
-    /// After how long a client that does not answer is gone. Linux has one limit for both: beside a
-    /// user time-out it does not count probes (tcp(7)).
+    /// Returns the value for `TCP_USER_TIMEOUT`. When that option is set, Linux uses it instead of the probe count (see
+    /// tcp(7)), so it must cover all probes.
     pub(crate) fn disconnect_timeout(&self) -> Duration {
         let probe_timeout = self.idle + self.interval * self.probes;
         self.user_timeout.max(probe_timeout)
@@ -117,51 +124,51 @@ impl Default for KeepAlive {
     }
 }
 
-/// See [`DoorSettings::stall`]: a client that reads at all takes something every few seconds.
+/// The default of [`FrontendSettings::stall_timeout`]. A client that is reading at all makes progress every few
+/// seconds.
 const STALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
-/// Threads that may read owed bodies from disk at once, for all connections together.
+/// The number of threads that may read bodies from disk at once, for all connections together.
 const CONCURRENT_FETCHES_MAX: usize = 8;
 
-/// Connections that may be waiting for their PROXY header at once; further ones wait to be accepted.
+/// The number of connections that may be waiting for their PROXY header at once. At this limit, the accept loop pauses.
 const PENDING_HEADERS_MAX: usize = 256;
 
-/// How long to wait before an address that could not be had again is tried once more.
+/// The delay before another attempt to listen on an address.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What all connections share.
+/// The settings, budgets and logs that all connections share.
 pub(crate) struct FrontendContext {
-    /// See [`DoorSettings::allow`].
+    /// See [`FrontendSettings::allow`].
     pub allow: AllowList,
-    /// See [`DoorSettings::proxies`].
+    /// See [`FrontendSettings::proxies`].
     pub proxies: AllowList,
     /// See [`PENDING_HEADERS_MAX`].
     pub pending_headers: Arc<Semaphore>,
-    /// See [`Door::secured`].
+    /// See [`Frontend::with_tls`].
     pub tls: OnceLock<HandshakePool>,
-    /// See [`DoorSettings::body_bytes_max`].
+    /// See [`FrontendSettings::body_bytes_max`].
     pub body_bytes_max: u32,
-    /// See [`DoorSettings::keep_alive`].
+    /// See [`FrontendSettings::keep_alive`].
     pub keep_alive: KeepAlive,
-    /// Replies that their clients do not read.
+    /// See [`FrontendSettings::unsent_reply_bytes_max`].
     pub reply_budget: Arc<MemoryBudget<Outbox>>,
-    /// Bodies that are still arriving.
+    /// See [`FrontendSettings::input_bytes_max`].
     pub input_budget: Arc<MemoryBudget<Outbox>>,
-    /// Large ones of them.
+    /// See [`FrontendSettings::large_bodies_bytes_max`].
     pub large_bodies: Arc<LargeBodyLimiter>,
-    /// See [`DoorSettings::pipelined_commands_max`].
+    /// See [`FrontendSettings::pipelined_commands_max`].
     pub pipelines: Arc<AllowancePool>,
-    /// See [`DoorSettings::watches_max`].
+    /// See [`FrontendSettings::watches_max`].
     pub watches: Arc<AllowancePool>,
-    /// See [`FETCHES`].
+    /// See [`CONCURRENT_FETCHES_MAX`].
     pub fetch_permits: Arc<Semaphore>,
-    /// What clients were told in vain.
+    /// Counts error replies, for metrics.
     pub errors: Arc<ErrorReplies>,
-    /// Says that connections are refused, not too often.
+    /// Logs refused connections.
     pub refusal_log: RateLimitedLog,
-    /// Says that connections are closed for want of memory, not too often.
+    /// Logs connections that were closed to free memory.
     pub eviction_log: RateLimitedLog,
-    /// For when descriptors run out.
     pub spare_descriptor: SpareDescriptor,
 }
 
@@ -191,9 +198,10 @@ impl FrontendContext {
     }
 }
 
-/// Serves connections that no kernel knows, as [`Door::run`] serves sockets: each that comes while
-/// the node's doors are open until they close; one that comes while they are closed is dropped.
-/// Returns when the node is gone or no more can come.
+/// Serves simulated connections as [`Frontend::run`] serves sockets. A connection that arrives while the node is not
+/// serving clients is dropped.
+///
+/// Returns when the node has stopped or `incoming` is closed.
 pub async fn serve_streams<B: NodeHandle>(
     settings: FrontendSettings,
     node: B,
@@ -206,7 +214,8 @@ pub async fn serve_streams<B: NodeHandle>(
         tokio::select! {
             biased;
             changed = serving_state.changed() => {
-                // Also a change from one open origin to another closes: its sessions are over.
+                // A change from one open incarnation to another also closes the connections, because their sessions
+                // have ended.
                 closed.cancel();
                 if changed.is_err() {
                     return;
@@ -228,21 +237,17 @@ pub async fn serve_streams<B: NodeHandle>(
     }
 }
 
-/// The beanstalk door: its addresses are taken, nobody is let in before [`Door::run`].
+/// The beanstalkd frontend. It binds its addresses when it is created, and accepts clients once [`Frontend::run`] is
+/// called.
 pub struct Frontend {
     bound: BTreeMap<Listen, BoundSocket>,
-    /// Addresses that somebody else keeps open, so that they can't be given up and taken again.
+    /// Sockets from a service manager. They keep listening, because they cannot be closed and bound again.
     inherited: Vec<BoundSocket>,
     context: Arc<FrontendContext>,
 }
 
 impl Frontend {
-    /// Takes all addresses, so that a mistake is told at start-up. None of them listens yet:
-    /// whoever connects is refused.
-    ///
-    /// # Errors
-    ///
-    /// [`BindError`] names the first address that cannot be had.
+    /// Binds all addresses without listening on them, so that errors are reported at startup.
     pub fn bind(settings: FrontendSettings) -> Result<Self, BindError> {
         let mut bound = BTreeMap::new();
         for listen in &settings.listen {
@@ -256,12 +261,11 @@ impl Frontend {
         })
     }
 
-    /// Serves sockets on which a service manager listens for it, instead of [`DoorSettings::listen`]. Until the door is
-    /// open for the first time whoever connects waits; later, while it is closed, connections are closed at once.
+    /// Uses listening sockets from a service manager instead of [`FrontendSettings::listen`].
     ///
-    /// # Errors
-    ///
-    /// [`BindError::NoListener`].
+    /// Until the node first serves clients, connections wait in the kernel's backlog. Whenever it stops serving after
+    /// that, they are accepted and closed. Fails with [`BindError::NotListening`] if a socket is not a listening
+    /// socket.
     pub fn inherit(settings: FrontendSettings, sockets: Vec<OwnedFd>) -> Result<Self, BindError> {
         let inherited = sockets.into_iter().map(BoundSocket::inherited);
         Ok(Self {
@@ -271,28 +275,28 @@ impl Frontend {
         })
     }
 
-    /// With what answers those who connect to a [`Listen::Tls`]; without it nobody is let in there.
+    /// Sets the handshake pool for [`Listen::Tls`] addresses. Without one, those addresses refuse all connections.
     pub fn with_tls(self, tls: Option<HandshakePool>) -> Self {
         if let Some(tls) = tls {
-            // Set once, here.
+            // If a pool is already set, it is kept.
             let _ = self.context.tls.set(tls);
         }
         self
     }
 
-    /// Where clients can connect once the door is open, with the ports that the system chose.
+    /// Returns the addresses, including the ports that the system chose for port 0.
     pub fn addresses(&self) -> Vec<Listen> {
         let inherited = self.inherited.iter().map(BoundSocket::listen);
         self.bound.keys().chain(inherited).cloned().collect()
     }
 
-    /// How often clients are told that something was not done.
+    /// Returns the counters of error replies.
     pub fn errors(&self) -> Arc<ErrorReplies> {
         Arc::clone(&self.context.errors)
     }
 
-    /// Lets clients in while the node says so: listens when its doors open, and closes listeners
-    /// and connections when they close (design 7). Returns when the node is gone.
+    /// Listens while the node serves clients, and closes all connections and its own listeners whenever the node stops
+    /// serving (design 7.6). Returns when the node has shut down.
     pub async fn run<B: NodeHandle>(self, node: B) {
         let Self {
             mut bound,
@@ -307,8 +311,7 @@ impl Frontend {
             }
         }
         let mut was_open = false;
-        // What this process makes later may be for its user alone; the first sockets were made as
-        // its umask was when it started.
+        // The process may tighten its umask after startup, so remember the mode of each Unix socket for rebinding it.
         let addresses: Vec<_> = bound
             .values()
             .map(|bound| (bound.listen().clone(), bound.mode()))
@@ -351,7 +354,8 @@ impl Frontend {
                         }
                     });
                 }
-                // Also a change from one open origin to another closes: its sessions are over.
+                // A change from one open incarnation to another also closes the connections, because their sessions
+                // have ended.
                 let node_stopped = serving_state.changed().await.is_err();
                 node.set_listening(false);
                 closed.cancel();
@@ -375,8 +379,8 @@ impl Frontend {
     }
 }
 
-/// Listens on an address, trying again for as long as it cannot be had: it was ours before, and a
-/// node that came back must not stay shut because of a moment.
+/// Listens on an address, and retries until that succeeds. The address could be bound at startup, so a failure is
+/// probably temporary and must not leave the node unreachable.
 async fn listen_with_retry(
     listen: &Listen,
     initial: Option<BoundSocket>,

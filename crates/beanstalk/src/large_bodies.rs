@@ -1,3 +1,8 @@
+//! Limits the total size of the large bodies that are being received at once (design 11).
+//!
+//! Large bodies wait for a permit in arrival order, so that they neither fill the node's memory nor delay small ones. A
+//! sender that is too slow loses its connection, but only if another body is waiting.
+
 use std::{
     sync::{
         Arc,
@@ -12,16 +17,13 @@ use tokio::{
 };
 use trellis_types::limits;
 
-/// A sender may be this late, however large its body.
+/// The time allowed for any large body, in addition to an allowance for its size.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
-/// Bytes per unit of the semaphore: it counts to 2^32 at least, and bodies need not be exact.
+/// Counting in KiB keeps the number of permits within the `u32` that the semaphore accepts.
 const BYTES_PER_PERMIT: usize = 1024;
 
-/// Large bodies that are being read in: so many bytes at a time, first come first served. One is
-/// admitted when there is no other, however large.
-///
-/// Source: design 11.
+/// Admits large bodies up to a total size. A body that exceeds the limit is admitted alone.
 #[derive(Debug)]
 pub(crate) struct LargeBodyLimiter {
     permits_max: usize,
@@ -29,7 +31,7 @@ pub(crate) struct LargeBodyLimiter {
     waiting: AtomicUsize,
 }
 
-/// A large body's place; given back when dropped.
+/// Permission to receive one large body. Dropping it admits the next.
 #[derive(Debug)]
 pub(crate) struct LargeBodyPermit {
     limiter: Arc<LargeBodyLimiter>,
@@ -48,11 +50,11 @@ impl LargeBodyLimiter {
         })
     }
 
-    /// A place for a body of `bytes`, when there is one. The time for sending it counts from then.
+    /// Waits for a permit for a body of `bytes`. The body's deadline is measured from when the permit is granted.
     pub(crate) async fn acquire(self: Arc<Self>, bytes: usize) -> Option<LargeBodyPermit> {
         let permits = (bytes / BYTES_PER_PERMIT).clamp(1, self.permits_max) as u32;
         let guard = WaitGuard::new(&self);
-        // Fails only if the semaphore is closed, which nobody does.
+        // This fails only if the semaphore is closed, and nothing closes it.
         let permit = Arc::clone(&self.semaphore)
             .acquire_many_owned(permits)
             .await
@@ -68,13 +70,13 @@ impl LargeBodyLimiter {
 }
 
 impl LargeBodyPermit {
-    /// Whether the body should have been here by now, and others wait for its place.
+    /// Returns whether the body's deadline has passed while another body is waiting for a permit.
     pub(crate) fn is_overdue(&self) -> bool {
         Instant::now() > self.deadline && self.limiter.waiting.load(Ordering::Relaxed) > 0
     }
 }
 
-/// One that waits, also if it stops waiting.
+/// Counts a waiting body until it is dropped, which also covers a canceled wait.
 struct WaitGuard<'a>(&'a LargeBodyLimiter);
 
 impl<'a> WaitGuard<'a> {

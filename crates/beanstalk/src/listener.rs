@@ -1,3 +1,5 @@
+//! Binds and listens on TCP addresses and Unix sockets.
+
 use std::{
     fmt, fs, io,
     net::{IpAddr, SocketAddr, TcpListener as StdTcpListener},
@@ -13,17 +15,17 @@ use tokio::net::{TcpListener, UnixListener};
 
 use crate::socket::Socket;
 
-/// Connections that the kernel keeps ready for `accept`: beanstalkd's own number (protocol 1.12).
+/// The length of the kernel's accept queue, the same as beanstalkd's (protocol 1.12).
 const BACKLOG: i32 = 1024;
 
-/// One address that clients connect to.
+/// An address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Listen {
-    /// A TCP address, IPv4 or IPv6. Port 0 lets the system choose one, which is then kept.
+    /// A TCP address. With port 0, the system chooses a port, which the frontend then keeps.
     Tcp(SocketAddr),
-    /// The same with TLS.
+    /// A TCP address whose clients use TLS.
     Tls(SocketAddr),
-    /// A Unix stream socket. A stale socket file is replaced; any other file is refused.
+    /// A Unix stream socket. A stale socket file is replaced, but any other file causes an error.
     Unix(PathBuf),
 }
 
@@ -37,52 +39,41 @@ impl fmt::Display for Listen {
     }
 }
 
-/// Why an address cannot be had.
+/// Why the frontend cannot listen on an address.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// The system says no.
+    /// A system call failed for another reason than those below.
     #[error("cannot listen on {listen}: {source}")]
-    System {
-        /// Which address.
-        listen: Listen,
-        /// Its reason.
-        source: io::Error,
-    },
-    /// Something answers on that socket.
+    System { listen: Listen, source: io::Error },
+    /// Another process is using the address.
     #[error("cannot listen on {0}: another process is using the address")]
     InUse(Listen),
-    /// A file that is no socket is in the way.
+    /// The path of a Unix socket names another kind of file.
     #[error("cannot listen on {0}: the path exists and is not a socket; move or delete the file")]
     NotASocket(Listen),
-    /// What the service manager passed can't be served.
+    /// The service manager passed something other than a listening socket.
     #[error("an inherited socket is not a listening socket")]
     NotListening,
 }
 
-/// An address that is ours but does not listen yet: whoever connects is refused.
+/// A socket that is bound to its address, but from which the frontend does not accept connections yet.
 #[derive(Debug)]
 pub(crate) struct BoundSocket {
     listen: Listen,
     socket: socket2::Socket,
 }
 
-/// An address that accepts connections.
+/// A socket that accepts connections.
 #[derive(Debug)]
 pub(crate) enum Listener {
-    /// TCP.
     Tcp(TcpListener),
-    /// TCP, for clients that begin with TLS.
+    /// A TCP listener whose clients start with a TLS handshake.
     Tls(TcpListener),
-    /// Unix.
     Unix(UnixListener),
 }
 
 impl BoundSocket {
-    /// Takes the address.
-    ///
-    /// # Errors
-    ///
-    /// [`BindError`] names the address and what to do.
+    /// Binds the address without listening, so connections are still refused.
     pub(crate) fn new(listen: &Listen) -> Result<Self, BindError> {
         let bind_error = |source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse(listen.clone()),
@@ -111,11 +102,7 @@ impl BoundSocket {
         }
     }
 
-    /// Takes a socket on which somebody else listens already: whoever connects waits.
-    ///
-    /// # Errors
-    ///
-    /// [`BindError::NoListener`].
+    /// Adopts a socket that is already listening, so connections wait in its backlog.
     pub(crate) fn inherited(socket: OwnedFd) -> Result<Self, BindError> {
         let socket = socket2::Socket::from(socket);
         if !socket.is_listener().unwrap_or(false) || socket.set_nonblocking(true).is_err() {
@@ -129,11 +116,7 @@ impl BoundSocket {
         Ok(Self { listen, socket })
     }
 
-    /// Takes an address again that was ours before. A Unix socket has the mode then that it had.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::new`].
+    /// Binds an address again after its listener was closed, and restores the file mode of a Unix socket.
     pub(crate) fn rebind(
         listen: &Listen,
         mode: Option<&fs::Permissions>,
@@ -148,12 +131,12 @@ impl BoundSocket {
         Ok(bound)
     }
 
-    /// The address, with the port that the system chose.
+    /// Returns the address, including the port that the system chose.
     pub(crate) fn listen(&self) -> &Listen {
         &self.listen
     }
 
-    /// The mode of a Unix socket's file.
+    /// Returns the file mode of a Unix socket.
     pub(crate) fn mode(&self) -> Option<fs::Permissions> {
         match &self.listen {
             Listen::Tcp(_) | Listen::Tls(_) => None,
@@ -161,11 +144,7 @@ impl BoundSocket {
         }
     }
 
-    /// Begins to accept.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::new`].
+    /// Starts listening.
     pub(crate) fn open(self) -> Result<Listener, BindError> {
         let Self { listen, socket } = self;
         let opened = socket.listen(BACKLOG).and_then(|()| match listen {
@@ -185,7 +164,7 @@ impl BoundSocket {
 }
 
 impl Listener {
-    /// The next connection, and the client's address if it has one.
+    /// Accepts a connection. The client's IP address is `None` for a Unix socket.
     pub(crate) async fn accept(&self) -> io::Result<(Socket, Option<IpAddr>)> {
         match self {
             Self::Tcp(listener) | Self::Tls(listener) => {
@@ -199,7 +178,7 @@ impl Listener {
         }
     }
 
-    /// Whether whoever connects begins with TLS.
+    /// Returns whether clients must start with a TLS handshake.
     pub(crate) fn expects_tls(&self) -> bool {
         matches!(self, Self::Tls(_))
     }
@@ -209,10 +188,10 @@ fn bind_tcp(address: SocketAddr) -> io::Result<(socket2::Socket, SocketAddr)> {
     let domain = Domain::for_address(address);
     let socket = socket2::Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
-    // A restarted node finds its old connections in TIME_WAIT.
+    // After a restart, the previous connections may still be in `TIME_WAIT`.
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
-        // `[::]` means all addresses of both families, `-l ::1` only its own.
+        // `[::]` accepts IPv4 as well. A specific address such as `::1` accepts only IPv6.
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
     socket.bind(&address.into())?;
@@ -227,8 +206,7 @@ fn bind_unix(path: &Path) -> io::Result<socket2::Socket> {
     Ok(socket)
 }
 
-/// Removes a socket file that nobody listens on any more: one is left behind at every exit
-/// (protocol 8.1 and edge 134).
+/// Removes a socket file on which no process is listening. The file is not removed at exit (protocol 8.1 and edge 134).
 fn remove_stale(path: &Path, listen: &Listen) -> Result<(), BindError> {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return Ok(());

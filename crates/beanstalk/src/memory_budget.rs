@@ -1,3 +1,19 @@
+//! A memory limit that all connections share, enforced by closing the slowest.
+//!
+//! Clients that stop reading their replies, or stop in the middle of a body, could otherwise use up the memory that
+//! other clients need. Each connection has a [`BudgetEntry`], and the entries are ordered by when they last made
+//! progress. Memory is charged in two ways:
+//!
+//! - [`BudgetEntry::set`] reports bytes that are already in memory. While the total exceeds the limit, the connection
+//!   that has made no progress for longest is *evicted*, which closes it.
+//! - [`BudgetEntry::try_grow`] asks to load bodies from disk, which can wait. It may fill only three quarters of the
+//!   limit, and evicts only connections that have stalled for `stall_timeout`.
+//!
+//! A single connection may exceed the limit, so that a body of any size can be transferred.
+//!
+//! Lock order: `fetch_turn`, a connection's own state, then the budget's state. Evictions run with the budget locked,
+//! so they must not wait for a connection's lock. See design 10.6 and 11.4.
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
@@ -10,28 +26,20 @@ use tokio::{
     time::Instant,
 };
 
-/// A fetch from disk may take so long; only then does its connection stand still.
+/// The time allowed for a fetch from disk before the connection's stall timeout starts.
 const FETCH_GRACE: Duration = Duration::from_secs(60);
 
-/// Bytes that the node keeps in memory for its slow connections, all of them together: replies that
-/// were not read by their client yet, or bodies whose sender stopped in the middle. At the bound
-/// the connection whose bytes have not moved for longest is closed, so that a few who dawdle can't
-/// use up what all others need.
-///
-/// What is still on disk can wait there: it is let in when there is room ([`Reservation::grow`]), and only
-/// who stands still has to go for it.
-///
-/// Source: design 10.6 and 11.
+/// Limits the total memory of a set of connections. `D` is the type through which they are evicted.
 #[derive(Debug)]
 pub(crate) struct MemoryBudget<D> {
     bytes_max: usize,
     stall_timeout: Duration,
     state: Mutex<BudgetState<D>>,
-    /// First come, first served: a large one is not to wait behind ever more small ones.
+    /// Admits fetches in arrival order, so that a stream of small ones cannot starve a large one.
     fetch_turn: tokio::sync::Mutex<()>,
-    /// For the one whose turn it is.
+    /// Wakes the holder of `fetch_turn` when memory is released.
     released: Notify,
-    /// Wakes all who wait in [`Self::evictions_finished`].
+    /// Wakes the tasks that are waiting in [`Self::evictions_finished`].
     eviction_finished: Notify,
 }
 
@@ -39,9 +47,9 @@ pub(crate) struct MemoryBudget<D> {
 struct BudgetState<D> {
     bytes: usize,
     last_key: u64,
-    /// By the moment they moved, the longest ago first.
+    /// A connection gets a higher key whenever it makes progress, so the first entry has stalled for longest.
     entries: BTreeMap<u64, BudgetUsage<D>>,
-    /// The bytes of evicted connections whose tasks have not ended yet, and their sum.
+    /// The bytes of evicted connections whose tasks have not released them yet. `evicted_bytes` is their sum.
     evicted: BTreeMap<u64, usize>,
     evicted_bytes: usize,
 }
@@ -50,18 +58,18 @@ struct BudgetState<D> {
 struct BudgetUsage<D> {
     bytes: usize,
     last_progress: Instant,
-    /// It waits for its turn, or for room, so it stands still because of us.
+    /// The connection is waiting for the budget to admit a fetch, so its client is not to blame for the stall.
     waits_for_budget: bool,
     evictable: Weak<D>,
 }
 
-/// Who can be told to go.
+/// A connection that the budget can close.
 pub(crate) trait Evictable {
-    /// Ends the connection soon; called while the budget is locked, so it must not come back here.
+    /// Makes the connection close soon. The budget is locked, so this must not call back into it.
     fn evict(&self);
 }
 
-/// One connection's line in the budget; empty when the connection owes nothing.
+/// One connection's share of a [`MemoryBudget`]. Dropping it releases the bytes.
 #[derive(Debug)]
 pub(crate) struct BudgetEntry<D: Evictable> {
     budget: Arc<MemoryBudget<D>>,
@@ -70,8 +78,7 @@ pub(crate) struct BudgetEntry<D: Evictable> {
 }
 
 impl<D: Evictable> MemoryBudget<D> {
-    /// A budget that holds at most `bytes_max` bytes; what alone is larger is admitted alone. Who
-    /// does not move for `stall` stands still.
+    /// Creates a budget of `bytes_max`. A connection counts as stalled after `stall_timeout` without progress.
     pub(crate) fn new(bytes_max: usize, stall_timeout: Duration) -> Arc<Self> {
         let state = Mutex::new(BudgetState {
             bytes: 0,
@@ -90,19 +97,19 @@ impl<D: Evictable> MemoryBudget<D> {
         })
     }
 
-    /// Bytes kept now.
+    /// Returns the bytes that are currently charged.
     #[cfg(test)]
     pub(crate) fn bytes(&self) -> usize {
         self.state.lock().bytes
     }
 
-    /// Whether connections should avoid growing their buffers.
+    /// Returns whether more than half of the budget is used. Connections then stop growing their read buffers.
     pub(crate) fn is_half_used(&self) -> bool {
         self.state.lock().bytes > self.bytes_max / 2
     }
 
-    /// Whether evicted connections still hold much memory. Their tasks are scheduled after all that are ready to
-    /// run, and each of those could fill a buffer first.
+    /// Returns whether evicted connections still use more than a quarter of the budget. Their tasks are scheduled after
+    /// all tasks that are ready to run, and each of those could fill a buffer first.
     pub(crate) fn has_pending_evictions(&self) -> bool {
         self.state.lock().evicted_bytes > self.bytes_max / 4
     }
@@ -127,7 +134,7 @@ impl<D: Evictable> MemoryBudget<D> {
         state.remove(key)
     }
 
-    /// A line for a new connection.
+    /// Creates an empty entry for a new connection.
     pub(crate) fn new_entry(self: &Arc<Self>) -> BudgetEntry<D> {
         BudgetEntry {
             budget: Arc::clone(self),
@@ -136,18 +143,18 @@ impl<D: Evictable> MemoryBudget<D> {
         }
     }
 
-    /// Waits for the turn to [`Reservation::grow`]; it lasts until the guard is dropped.
+    /// Waits for the caller's turn to call [`BudgetEntry::try_grow`]. The turn lasts until the guard is dropped.
     pub(crate) async fn wait_for_turn(&self) -> MutexGuard<'_, ()> {
         self.fetch_turn.lock().await
     }
 
-    /// Waits until something was paid back; for the one whose turn it is.
+    /// Waits until some memory is released. Only the caller whose turn it is may use this.
     pub(crate) async fn wait_for_release(&self) {
         self.released.notified().await;
     }
 
-    /// What may be let in from disk: the rest is for what can't wait, so that an answer that is
-    /// here already closes nobody.
+    /// The limit for fetches from disk. The remaining quarter is headroom for replies that are already in memory, so
+    /// that they rarely cause an eviction.
     fn fetched_bytes_max(&self) -> usize {
         self.bytes_max - self.bytes_max / 4
     }
@@ -188,13 +195,16 @@ impl<D: Evictable> BudgetEntry<D> {
         &self.budget
     }
 
-    /// From the next [`Self::set`] until [`Self::grow`] lets it: this one stands still because of us.
+    /// Marks the connection as waiting for the budget, from the next [`Self::set`] until [`Self::try_grow`] succeeds.
+    /// Other connections are evicted before it.
     pub(crate) fn mark_waiting(&mut self) {
         self.waits_for_budget = true;
     }
 
-    /// Says that `evictable` now keeps `bytes`. Its age counts from when it last kept none, or, with
-    /// `moved`, from now: what moves is not what dawdles.
+    /// Records that the connection now uses `bytes`, and evicts connections, possibly this one, while the budget is
+    /// exceeded.
+    ///
+    /// The connection's stall time restarts if `progressed` is set or it used no bytes before.
     pub(crate) fn set(&mut self, bytes: usize, progressed: bool, evictable: &Weak<D>) {
         if bytes == 0 && self.key.is_none() {
             return;
@@ -221,7 +231,7 @@ impl<D: Evictable> BudgetEntry<D> {
             },
         );
 
-        // The one who moved longest ago goes; whoever owes alone may owe more than the bound.
+        // Evict the connection that has stalled for longest. The last one may exceed the limit.
         while state.bytes > self.budget.bytes_max && state.entries.len() > 1 {
             let oldest_stalled = state
                 .entries
@@ -235,9 +245,11 @@ impl<D: Evictable> BudgetEntry<D> {
         }
     }
 
-    /// Lets `by` more bytes of `evictable` into memory if there is room. Else those who stand still go,
-    /// as many as it takes; if that is not enough, when to look again at the latest. Without
-    /// anybody to wait for, there is room. To be called in one's [`MemoryBudget::turn`].
+    /// Charges `extra_bytes` for a fetch from disk, evicting stalled connections if necessary. The caller must hold the
+    /// guard from [`MemoryBudget::wait_for_turn`].
+    ///
+    /// If the bytes do not fit yet, this returns the time at which the next connection will count as stalled. If there
+    /// is no connection to wait for, the bytes are admitted regardless of the limit.
     pub(crate) fn try_grow(
         &mut self,
         extra_bytes: usize,
@@ -246,7 +258,8 @@ impl<D: Evictable> BudgetEntry<D> {
         let mut state = self.budget.state.lock();
         let now = Instant::now();
         while state.bytes + extra_bytes > self.budget.fetched_bytes_max() {
-            // Those who wait like this one can't be waited for.
+            // Connections that are waiting for the budget themselves are skipped, because they cannot make progress
+            // first.
             let others = state
                 .entries
                 .iter()
@@ -390,7 +403,7 @@ mod tests {
         let start = Instant::now();
         ann_entry.try_grow(40, &Arc::downgrade(&ann)).unwrap();
         bob_entry.try_grow(30, &Arc::downgrade(&bob)).unwrap();
-        // Fetched.
+        // Both fetches complete.
         ann_entry.set(40, true, &Arc::downgrade(&ann));
         bob_entry.set(30, true, &Arc::downgrade(&bob));
         let result = eve_entry.try_grow(20, &Arc::downgrade(&eve));

@@ -1,46 +1,42 @@
+//! The traits through which the frontend uses a node, so that tests can substitute a fake.
+
 use std::{future::Future, sync::Arc};
 
 use tokio::sync::watch;
 use trellis_node::{Node, OpenSessionError, ReplySink, ServingState, Session, SessionRequest};
 
-/// What the door needs of a node. [`Node`] is one; a script in the tests is another.
+/// The operations that the frontend needs from a [`Node`].
 pub trait NodeHandle: Clone + Send + Sync + 'static {
-    /// Its sessions.
     type Session: SessionHandle;
 
-    /// Whether clients may come in.
+    /// Subscribes to whether the node is serving clients.
     fn serving_state(&self) -> watch::Receiver<ServingState>;
 
-    /// Whether clients can connect: said when all addresses are open, and when they close.
+    /// Reports whether all of the frontend's listeners are open. The node is not ready while they are not.
     fn set_listening(&self, _listening: bool) {}
 
-    /// A session for a new connection.
-    ///
-    /// # Errors
-    ///
-    /// [`Refused`] when there are too many, or the door has just been closed.
+    /// Opens a session for a new connection. This fails at the connection limit, or if the node is not serving clients.
     fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Self::Session, OpenSessionError>;
 }
 
-/// What the door needs of a session; dropping it ends it.
+/// The operations that the frontend needs from a [`Session`]. Dropping the handle ends the session.
 pub trait SessionHandle: Send + Sync + 'static {
-    /// Hands in commands, all that are at hand, in order.
+    /// Submits requests in order.
     fn submit(&self, requests: &mut Vec<SessionRequest>);
 
-    /// Whether more of this connection may be read.
+    /// Returns whether the frontend may read more requests from this connection.
     fn may_read(&self) -> bool;
 
-    /// Waits until [`Self::may_read`].
+    /// Waits until [`Self::may_read`] is true.
     fn wait_readable(&self) -> impl Future<Output = ()> + Send;
 
-    /// Waits until the node as a whole has room for about `bytes` more of a body. Sets nothing
-    /// aside.
+    /// Waits until the node's budget has capacity for a body of `bytes`, without reserving that capacity.
     fn wait_for_capacity(&self, bytes: usize) -> impl Future<Output = ()> + Send;
 
-    /// The client has shut its sending side, though its input is not read to the end yet.
+    /// Reports that the client has half-closed, although some of its input is still unread.
     fn on_hang_up(&self);
 
-    /// The client has shut its sending side and all of its input is submitted.
+    /// Reports that the client has half-closed and that all its requests are submitted.
     fn on_input_ended(&self);
 }
 
@@ -74,8 +70,8 @@ impl SessionHandle for Session {
     }
 
     async fn wait_for_capacity(&self, bytes: usize) {
-        // Only a look at the bound, nothing is set aside: a client that announces much and sends
-        // nothing must not keep anybody else waiting. What has arrived is in the door's budget.
+        // The permit is dropped at once, so that a client that announces a large body and sends nothing blocks nobody.
+        // The bytes that do arrive are charged to the frontend's input budget.
         drop(Session::admit_body(self, bytes).await);
     }
 

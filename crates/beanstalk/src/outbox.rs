@@ -1,3 +1,13 @@
+//! The sending side of a connection.
+//!
+//! The node delivers replies on whichever thread produced them, usually in its apply task. [`Outbox`] encodes them and
+//! writes to the socket right there, without blocking, which saves a task switch. Anything that cannot be written at
+//! once is buffered for [`Outbox::run_writer`], which runs in the connection's task and also fetches bodies from disk.
+//! On a TLS connection, that task does all the writing.
+//!
+//! The outbox also counts unanswered requests and buffered bytes, and thereby tells the reader when to stop. Lock
+//! order: outbox state, then memory budget.
+
 use std::{
     io,
     net::IpAddr,
@@ -26,53 +36,50 @@ use crate::{
     write_buffer::{WriteBuffer, WriteChunk, WriteStep},
 };
 
-/// Bytes of replies that may wait for a client to read before its commands are not read any more.
-/// With what was submitted before, this bounds what one slow client can make the node keep.
+/// The reader stops submitting requests while this many bytes of replies are unwritten. Together with the pipeline
+/// limit, this bounds the memory of a client that does not read.
 pub(crate) const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
-/// How long the last replies may make no progress when the session is over already.
+/// How long the last replies of a finished session may make no progress before the connection is dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One connection's way out: takes answers on whatever thread they come, encodes them, and writes
-/// at once what the socket takes. The rest waits here, in order, for the connection's own task
-/// ([`Outbox::write_rest`]).
+/// Receives the replies of one connection and writes them to its socket, in order.
 pub(crate) struct Outbox {
     weak_self: Weak<Self>,
-    /// Beside the one in the backlog, so that it can be asked without waiting for who writes.
+    /// A second reference to the socket, so that a hang-up can be checked without locking `state`.
     socket: Weak<Socket>,
     address: Option<IpAddr>,
     state: Mutex<OutboxState>,
-    /// Wakes the task that writes.
     writer_wakeup: Notify,
-    /// Wakes the task that reads, when it waits for the client to read.
+    /// Wakes the reader when it may submit requests again.
     reader_wakeup: Notify,
     evicted: AtomicBool,
-    /// How many connections may have a thread read bodies from disk at once.
+    /// Limits the number of connections that read bodies from disk at the same time.
     fetch_permits: Arc<Semaphore>,
     errors: Arc<ErrorReplies>,
 }
 
 struct OutboxState {
     buffer: WriteBuffer,
-    /// Calls handed to the node and not answered.
+    /// The number of submitted requests that have no reply yet.
     unanswered: usize,
-    /// One of them can have an answer of any length.
+    /// An unanswered request, `list-tubes`, can have a reply of any size.
     has_unbounded_reply: bool,
-    /// The reader waits for `room`.
+    /// The reader is waiting for `reader_wakeup`.
     reader_waits: bool,
-    /// The client sends nothing more.
+    /// The client's last request has been submitted.
     input_ended: bool,
-    /// The session is over; what waits is still written.
+    /// Set when the node has ended the session. Buffered replies are still written.
     close_reason: Option<CloseReason>,
     budget_entry: BudgetEntry<Outbox>,
-    /// Calls that are unanswered, or whose replies are not written yet.
+    /// Counts the unanswered requests and the buffered chunks of replies.
     pipeline: Allowance,
-    /// The length of the watch list, as of the latest answer.
+    /// The length of the watch list, as of the latest reply.
     watches: Allowance,
 }
 
 impl OutboxState {
-    /// How many more calls may be submitted.
+    /// Returns how many more requests may be submitted.
     fn available(&self) -> usize {
         if self.has_unbounded_reply || self.buffer.bytes() >= BUFFERED_BYTES_MAX {
             return 0;
@@ -86,18 +93,18 @@ impl OutboxState {
         self.pipeline.set(depth);
     }
 
-    /// Whether nothing more will be said when the backlog is written.
+    /// Returns whether no more replies will arrive.
     fn is_finished(&self) -> bool {
         self.close_reason.is_some() || self.input_ended && self.unanswered == 0
     }
 }
 
-/// How a connection's writing ends.
+/// Why the writer stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteEnd {
-    /// All is answered and written: say goodbye.
+    /// The session has ended and all its replies are written.
     Graceful,
-    /// The socket is dead, or the connection was told to go.
+    /// The connection failed, timed out or was evicted, or the frontend is closing.
     Broken,
 }
 
@@ -135,12 +142,12 @@ impl Outbox {
         })
     }
 
-    /// A handle for ledgers.
+    /// Returns the handle through which a memory budget can evict this connection.
     pub(crate) fn evictable(&self) -> &Weak<Self> {
         &self.weak_self
     }
 
-    /// How many more calls may be handed to the node now.
+    /// Returns how many more requests may be submitted now.
     pub(crate) fn submit_capacity(&self) -> usize {
         let state = self.state.lock();
         if state.close_reason.is_some() {
@@ -150,20 +157,20 @@ impl Outbox {
         }
     }
 
-    /// Whether the watch list may grow. Unanswered commands can exceed the limit, but their number is bounded too.
+    /// Returns whether the watch list may grow. Unanswered commands can exceed the limit, but their number is bounded
+    /// too.
     pub(crate) fn may_watch(&self) -> bool {
         self.state.lock().watches.available() > 0
     }
 
-    /// Waits until [`Self::may_submit`] allows something.
+    /// Waits until [`Self::submit_capacity`] is above zero.
     pub(crate) async fn wait_for_capacity(&self) {
         loop {
             {
                 let mut state = self.state.lock();
                 let full = state.available() == 0;
                 state.reader_waits = full;
-                // When the session is over nothing is read any more; the writing half ends the
-                // connection.
+                // Once the session has ended, this never returns. The writer then closes the connection.
                 if !full && state.close_reason.is_none() {
                     return;
                 }
@@ -172,8 +179,8 @@ impl Outbox {
         }
     }
 
-    /// Notes that `calls` are about to be handed to the node; `heavy` if the last of them can have
-    /// an answer of any length: nothing is submitted behind it until it is answered.
+    /// Records that `count` requests are about to be submitted. If the last one has a reply of unbounded size, no more
+    /// may be submitted until it is answered.
     pub(crate) fn on_submit(&self, count: usize, has_unbounded_reply: bool) {
         let mut state = self.state.lock();
         state.unanswered += count;
@@ -181,15 +188,13 @@ impl Outbox {
         state.update_pipeline();
     }
 
-    /// Notes that the client sends nothing more: when everything is answered and written the
-    /// connection is over.
+    /// Records that the client has sent its last request. The connection closes once all replies are written.
     pub(crate) fn on_input_ended(&self) {
         self.state.lock().input_ended = true;
         self.writer_wakeup.notify_one();
     }
 
-    /// Writes what the socket did not take at once, for as long as the connection lives. Returns
-    /// how it ended. Runs in the connection's task, beside its reading.
+    /// Writes buffered replies, fetching their bodies from disk where necessary, until the connection ends.
     pub(crate) async fn run_writer(&self, socket: &Socket) -> WriteEnd {
         loop {
             let (step, is_finished) = {
@@ -204,7 +209,7 @@ impl Outbox {
                 WriteStep::Idle if is_finished => return WriteEnd::Graceful,
                 WriteStep::Idle => self.writer_wakeup.notified().await,
                 WriteStep::WaitWritable => {
-                    // An eviction has to get through to one who never reads.
+                    // The wakeup lets an eviction end the wait even if the client never reads.
                     tokio::select! {
                         ready = socket.writable() => {
                             if ready.is_err() {
@@ -231,8 +236,7 @@ impl Outbox {
         }
     }
 
-    /// Waits until there is room in memory for `bytes` that are to be fetched; false if the
-    /// connection has to go instead. What it keeps meanwhile is not its client's fault.
+    /// Waits until the memory budget admits a fetch of `bytes`. Returns false if the connection is evicted first.
     async fn wait_for_fetch_budget(&self, bytes: usize) -> bool {
         let budget = {
             let mut state = self.state.lock();
@@ -271,7 +275,7 @@ impl Outbox {
         }
     }
 
-    /// Reads owed bodies from disk on a thread that may block.
+    /// Reads bodies from disk on a blocking thread, and encodes their replies.
     async fn fetch(&self, pending: Vec<PendingBodyReply>) -> io::Result<Vec<WriteChunk>> {
         let _permit = self
             .fetch_permits
@@ -297,7 +301,8 @@ impl Outbox {
         read.await.map_err(io::Error::other)?
     }
 
-    /// Brings budget and reader up to date after anything was queued or written.
+    /// Updates the pipeline count and the memory budget after a change to the buffer, and wakes the reader if it may
+    /// continue.
     fn update_accounting(&self, state: &mut OutboxState) {
         state.update_pipeline();
         let (memory_bytes, progressed) =
@@ -311,12 +316,12 @@ impl Outbox {
         }
     }
 
-    /// Whether the connection was closed because others need its memory.
+    /// Returns whether the connection was evicted to free its memory.
     pub(crate) fn is_evicted(&self) -> bool {
         self.evicted.load(Ordering::Relaxed)
     }
 
-    /// Drops the socket and what waits; the node may hold the outbox a little longer.
+    /// Drops the socket and the buffered replies now, because the node may keep the outbox alive for longer.
     pub(crate) fn disconnect(&self) {
         let mut state = self.state.lock();
         state.buffer.close();
@@ -333,7 +338,7 @@ impl ReplySink for Outbox {
     fn deliver(&self, replies: &mut Vec<SessionReply>) {
         let mut state = self.state.lock();
         state.unanswered = state.unanswered.saturating_sub(replies.len());
-        // Only the last call can be heavy, so when all are answered it is.
+        // Only the last request can have an unbounded reply, so the flag clears when all are answered.
         state.has_unbounded_reply &= state.unanswered > 0;
         if state.buffer.is_closed() {
             replies.clear();
@@ -358,7 +363,7 @@ impl ReplySink for Outbox {
             written
         });
         let wake = match written {
-            // Whoever writes settles, too.
+            // The writer task sends the replies and updates the accounting.
             None => true,
             Some(written) => {
                 self.update_accounting(&mut state);
@@ -373,8 +378,7 @@ impl ReplySink for Outbox {
 
     fn close(&self, reason: CloseReason) {
         let mut state = self.state.lock();
-        // A client that has shut its sending side may have left input that is not read yet; the
-        // connection is over when that is answered too.
+        // After a half-close, some input may still be unread. The connection ends once that has been answered too.
         if reason == CloseReason::HalfClosed && !state.input_ended {
             return;
         }
@@ -392,8 +396,9 @@ impl ReplySink for Outbox {
 impl Evictable for Outbox {
     fn evict(&self) {
         self.evicted.store(true, Ordering::Relaxed);
-        // The budget counts these bytes as free from now on, but one round of answers can evict thousands of
-        // connections before any of their tasks runs. Waiting for the lock could deadlock.
+        // The budget counts these bytes as free from now on, but one round of replies can evict thousands of
+        // connections before any of their tasks runs. The buffer is therefore freed here if possible. Waiting for the
+        // lock could deadlock.
         if let Some(mut state) = self.state.try_lock() {
             state.buffer.close();
         }
@@ -402,10 +407,9 @@ impl Evictable for Outbox {
 }
 
 thread_local! {
-    /// Where replies are encoded, so that a connection needs no buffer of its own while its client
-    /// reads what it gets.
+    /// The buffer in which replies are encoded, so that a connection needs none of its own while its client keeps up.
     static SCRATCH: std::cell::RefCell<BytesMut> = std::cell::RefCell::new(BytesMut::new());
 }
 
-/// What a thread keeps of [`SCRATCH`] between two rounds.
+/// A scratch buffer that has grown beyond this size is freed after use.
 const SCRATCH_BYTES_MAX: usize = 1024 * 1024;

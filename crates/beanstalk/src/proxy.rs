@@ -1,4 +1,4 @@
-//! Reads the PROXY protocol header with which a load balancer passes on its client's address.
+//! Reads the PROXY protocol header in which a load balancer sends its client's address.
 
 use std::{io, net::IpAddr, time::Duration};
 
@@ -8,16 +8,16 @@ use tokio::{
     time::timeout,
 };
 
-/// Covers a TCP retransmission. Balancers send the header as soon as they have connected.
+/// Long enough for a TCP retransmission. Load balancers send the header as soon as they have connected.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Leaves room for the optional fields of version 2, such as cloud endpoint IDs and certificate names.
+/// Large enough for the optional fields of version 2, such as cloud endpoint IDs and certificate names.
 const HEADER_BYTES_MAX: usize = 16 * 1024;
 
 /// Why a connection from a balancer has no usable header.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HeaderError {
-    /// Closed without data, as a TCP health check does.
+    /// The connection was closed without data, as in a TCP health check.
     #[error("it closed the connection")]
     Closed,
     #[error("it sent no valid PROXY header")]
@@ -62,9 +62,9 @@ pub(crate) async fn read_client_address(
     result.unwrap_or(Err(HeaderError::TimedOut))
 }
 
-/// The shortest length that a header with this incomplete start can have.
+/// Returns the minimum length of a header that begins with these incomplete bytes.
 fn minimum_length(start: &[u8]) -> usize {
-    /// The fixed part of version 2 ends with the length of the rest.
+    /// The fixed part of a version 2 header. Its last two bytes are the length of the rest.
     const FIXED_BYTES: usize = 16;
     match (start.first(), start.get(FIXED_BYTES - 2..FIXED_BYTES)) {
         (Some(b'\r'), Some(&[high, low])) => {

@@ -1,3 +1,5 @@
+//! One non-blocking interface for TCP, Unix, TLS and simulated connections.
+
 use std::{
     fmt,
     future::poll_fn,
@@ -18,58 +20,44 @@ use trellis_tls::TlsSocket;
 
 use crate::frontend::KeepAlive;
 
-/// A client's connection that no kernel knows: made up by a simulation. As with a socket, only one
-/// task waits for each thing at a time.
+/// A simulated client connection. As with a socket, at most one task waits for each kind of readiness at a time.
 pub trait Stream: fmt::Debug + Send + Sync + 'static {
-    /// Writes what it takes at once; [`io::ErrorKind::WouldBlock`] if that is nothing.
-    ///
-    /// # Errors
-    ///
-    /// The connection is broken.
+    /// Writes as much as possible without waiting. Fails with [`io::ErrorKind::WouldBlock`] if nothing can be written.
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize>;
 
-    /// Appends to `buffer`, within its capacity, what has arrived; 0 is the end of the input,
-    /// [`io::ErrorKind::WouldBlock`] that there is nothing yet.
-    ///
-    /// # Errors
-    ///
-    /// The connection is broken.
+    /// Appends the available input to `buffer`, up to its capacity. Returns 0 at the end of the input, and fails with
+    /// [`io::ErrorKind::WouldBlock`] if there is no input yet.
     fn try_read(&self, buffer: &mut BytesMut) -> io::Result<usize>;
 
-    /// Ready when there is something to read, the end and errors included.
+    /// Ready when a read would return data, the end of the input or an error.
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()>;
 
-    /// Ready when something can be written, or the connection is broken.
+    /// Ready when a write would succeed or the connection is broken.
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<()>;
 
-    /// Ready when the client has shut its sending side (`false`) or is gone (`true`), whatever is
-    /// still unread.
+    /// Ready when the client has half-closed (`false`) or disconnected (`true`), even if input is still unread.
     fn poll_hung_up(&self, context: &mut Context<'_>) -> Poll<bool>;
 
     /// Ready when the connection is broken in both directions.
     fn poll_broken(&self, context: &mut Context<'_>) -> Poll<()>;
 
-    /// Shuts the sending side, behind all that was written.
+    /// Shuts down the sending side, after everything that was written.
     fn shutdown_write(&self);
 }
 
-/// A client's socket. Every operation takes `&self`, so that answers can be written from the
-/// thread they come on while the connection's task waits to read.
+/// A client's socket. All methods take `&self`, so that another thread can write replies while the connection's task
+/// waits to read.
 #[derive(Debug)]
 pub(crate) enum Socket {
-    /// TCP.
     Tcp(TcpStream),
-    /// A Unix stream socket.
     Unix(UnixStream),
-    /// TCP with TLS above it.
     Tls(Box<TlsSocket>),
-    /// None of the kernel's.
     Simulated(Arc<dyn Stream>),
 }
 
 impl Socket {
-    /// Sets what a client's socket has: no delay, keep-alive and user time-out, so that a vanished
-    /// worker's wait or hold does not last (design 7).
+    /// Sets `TCP_NODELAY`, keepalive and the user timeout. The last two end the session of a worker that has vanished
+    /// (design 7.7).
     pub(crate) fn configure(&self, keep_alive: &KeepAlive) -> io::Result<()> {
         let stream = match self {
             Self::Tcp(stream) => stream,
@@ -86,12 +74,12 @@ impl Socket {
         socket.set_tcp_user_timeout(Some(keep_alive.disconnect_timeout()))
     }
 
-    /// Whether writing is work, and not for the thread on which answers come: it applies what everybody waits for.
+    /// Returns whether writes involve encryption, which is too slow to run on the apply task that delivers replies.
     pub(crate) fn encrypts(&self) -> bool {
         matches!(self, Self::Tls(_))
     }
 
-    /// Writes what the socket takes at once.
+    /// Writes as much as the socket accepts without waiting.
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(stream) => stream.try_write(bytes),
@@ -101,7 +89,7 @@ impl Socket {
         }
     }
 
-    /// Writes of several slices what the socket takes at once.
+    /// Like [`Self::try_write`], for several slices.
     pub(crate) fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Self::Tcp(stream) => stream.try_write_vectored(slices),
@@ -114,10 +102,10 @@ impl Socket {
         }
     }
 
-    /// Appends to `buffer`, within its capacity, what has arrived; 0 is the end of the input.
+    /// Appends the available input to `buffer`, up to its capacity. Returns 0 at the end of the input.
     ///
-    /// A read that does not fill the buffer has emptied the socket. That is noted as if a second
-    /// read had found nothing, so that the next wait for more needs no such read.
+    /// A read that does not fill the buffer has drained the socket. It is reported to tokio as `WouldBlock`, which
+    /// clears the readiness flag and saves a system call that would find nothing.
     pub(crate) fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
         let spare = buffer.capacity() - buffer.len();
         let mut drained = None;
@@ -142,7 +130,6 @@ impl Socket {
         drained.map_or(read, Ok)
     }
 
-    /// Waits until something can be written.
     pub(crate) async fn writable(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.writable().await,
@@ -155,7 +142,7 @@ impl Socket {
         }
     }
 
-    /// Waits until there may be something to read, the end included. A spurious wake-up is fine.
+    /// Waits until data or the end of the input may be readable. Spurious wakeups are possible.
     pub(crate) async fn readable(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => poll_fn(|cx| stream.poll_read_ready(cx)).await,
@@ -168,11 +155,11 @@ impl Socket {
         }
     }
 
-    /// Waits until the client has shut its sending side or is gone, whatever is still unread.
+    /// Waits until the client has half-closed or disconnected, even if input is still unread. Returns true if it has
+    /// disconnected.
     ///
-    /// The kernel reports both with the "read side closed" event (`EPOLLRDHUP`), and that is also
-    /// part of what "priority" interest waits for; urgent data itself is not subscribed to, so
-    /// nothing else wakes it. `true` if the connection is gone altogether.
+    /// The kernel reports both as `EPOLLRDHUP`, which tokio includes in priority readiness. The socket is not
+    /// registered for urgent data, so nothing else ends the wait.
     pub(crate) async fn wait_hung_up(&self) -> io::Result<bool> {
         let ready = match self {
             Self::Tcp(stream) => stream.ready(Interest::PRIORITY).await?,
@@ -196,18 +183,17 @@ impl Socket {
         }
     }
 
-    /// Whether an error is pending on the socket: the client's kernel has reset the connection.
+    /// Returns whether the socket has an error or is closed in both directions, as after a reset.
     fn is_broken(&self) -> bool {
         self.has_events(PollFlags::ERR | PollFlags::HUP)
     }
 
-    /// Whether the client has shut its sending side or is gone, as the kernel knows now; of a socket that
-    /// is none of the kernel's, that it has not.
+    /// Asks the kernel whether the client has half-closed or disconnected. This is always false for a simulated socket.
     pub(crate) fn has_hung_up(&self) -> bool {
         self.has_events(PollFlags::ERR | PollFlags::HUP | PollFlags::RDHUP)
     }
 
-    /// Whether one of these events is there.
+    /// Polls the socket for any of `events`, without waiting.
     fn has_events(&self, events: PollFlags) -> bool {
         let mut fds = match self {
             Self::Tcp(stream) => [PollFd::new(stream, events)],
@@ -223,9 +209,8 @@ impl Socket {
             && fds[0].revents().intersects(events)
     }
 
-    /// Says goodbye so that the client gets every byte written before: shuts the sending side and
-    /// throws away what is unread (closing a socket with unread input would reset the connection,
-    /// and a reset overtakes replies).
+    /// Shuts down the sending side and discards unread input, so that the client receives every reply. Closing a socket
+    /// with unread input would reset the connection, which can destroy replies in transit.
     pub(crate) fn close_gracefully(&self) {
         let result = match self {
             Self::Tcp(stream) => SockRef::from(stream).shutdown(Shutdown::Write),
@@ -252,8 +237,8 @@ impl Socket {
     }
 }
 
-/// Unread bytes that a farewell throws away per read, and reads at most: a client that goes on
-/// sending behind its `quit` gets a reset.
+/// With [`DISCARD_READS_MAX`], this limits the input that a graceful close discards. A client that keeps sending after
+/// `quit` gets a reset.
 const DISCARD_BYTES_PER_READ: usize = 16 * 1024;
 const DISCARD_READS_MAX: usize = 64;
 
@@ -265,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    /// Linux ends a silent connection by the user time-out, however many probes are left.
+    /// Linux closes an unresponsive connection at the user timeout, regardless of how many probes remain.
     #[tokio::test]
     async fn the_user_timeout_covers_all_keepalive_probes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

@@ -1,3 +1,5 @@
+//! Formats the YAML replies of `stats`, `stats-tube` and `stats-job`.
+
 use std::{collections::hash_map::RandomState, hash::BuildHasher as _, sync::OnceLock};
 
 use bytes::Bytes;
@@ -5,7 +7,7 @@ use trellis_node::{ServerStats, TubeStats};
 use trellis_queue::JobView;
 use trellis_wire::beanstalk::{StatsCounter, yaml::Dict};
 
-/// `stats-job`: 14 keys in beanstalkd's order. Source: protocol 7.4.
+/// Formats `stats-job`, with 14 keys in beanstalkd's order (protocol 7.4).
 pub(crate) fn job(view: &JobView) -> Bytes {
     Dict::new()
         .number("id", view.id.0)
@@ -25,7 +27,7 @@ pub(crate) fn job(view: &JobView) -> Bytes {
         .finish()
 }
 
-/// `stats-tube`: 14 keys in beanstalkd's order. Source: protocol 7.3.
+/// Formats `stats-tube`, with 14 keys in beanstalkd's order (protocol 7.3).
 pub(crate) fn tube(stats: &TubeStats) -> Bytes {
     let view = &stats.view;
     Dict::new()
@@ -46,7 +48,7 @@ pub(crate) fn tube(stats: &TubeStats) -> Bytes {
         .finish()
 }
 
-/// `stats`: 51 keys in beanstalkd's order, then Trellis' own. Source: protocol 7.2; design 8.
+/// Formats `stats`: beanstalkd's 51 keys in its order, then those of Trellis (protocol 7.2, design 8).
 pub(crate) fn server(stats: &ServerStats) -> Bytes {
     let ServerStats { view, counters, .. } = stats;
     let process = ProcessInfo::current();
@@ -102,13 +104,13 @@ pub(crate) fn server(stats: &ServerStats) -> Bytes {
 
 const VERSION: &str = concat!("trellis ", env!("CARGO_PKG_VERSION"));
 
-/// What beanstalkd shows even without a binlog (edge 126).
+/// The value that beanstalkd reports even without a binlog (edge 126).
 const BINLOG_BYTES_MAX: u64 = 10_485_760;
 
-/// What `stats` says of the process; it does not change.
+/// The values in `stats` that are constant for the life of the process.
 struct ProcessInfo {
     pid: u64,
-    /// Sixteen hexadecimal digits, different for every process.
+    /// A random ID of 16 hexadecimal digits.
     id: String,
     host_name: String,
     os: String,
@@ -120,7 +122,7 @@ impl ProcessInfo {
         static CURRENT: OnceLock<ProcessInfo> = OnceLock::new();
         CURRENT.get_or_init(|| {
             let system = rustix::system::uname();
-            // The standard library seeds its hashers at random.
+            // `RandomState` has a random seed, so the hash is random too.
             let id = RandomState::new().hash_one(std::process::id());
             Self {
                 pid: std::process::id().into(),
@@ -133,7 +135,7 @@ impl ProcessInfo {
     }
 }
 
-/// CPU time of this process so far in microseconds: its own and the kernel's.
+/// Returns the user and system CPU time of this process, in microseconds.
 fn cpu_micros() -> (u64, u64) {
     use nix::sys::{
         resource::{UsageWho, getrusage},
@@ -152,7 +154,7 @@ fn cpu_micros() -> (u64, u64) {
 mod tests {
     use super::*;
 
-    /// Edges 123 to 125.
+    /// See edges 123 to 125 in the protocol specification.
     #[test]
     fn stats_has_beanstalkds_51_keys_in_order_and_then_our_own() {
         let text = server(&ServerStats::default());

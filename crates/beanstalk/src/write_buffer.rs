@@ -1,3 +1,9 @@
+//! Buffers the replies that a connection's socket has not accepted yet.
+//!
+//! Replies are encoded into a scratch buffer and, if nothing is waiting, written directly from there. The remainder is
+//! queued as [`WriteChunk`]s. A reply whose body is on disk stays unencoded until it reaches the front of the queue, so
+//! a client that does not read uses little memory.
+
 use std::{
     collections::VecDeque,
     io::{self, IoSlice},
@@ -14,50 +20,49 @@ use crate::{
     socket::Socket,
 };
 
-/// Body bytes that are fetched from disk at once for one connection; one body may be larger.
+/// The most body bytes that one connection fetches from disk at a time. A single body may be larger.
 const FETCH_BYTES_MAX: usize = 256 * 1024;
 
-/// Slices of one vectored write.
+/// The most slices in one vectored write.
 const WRITE_SLICES_MAX: usize = 16;
 
-/// The replies of one connection that its socket did not take yet, in order. Knows no task: it
-/// writes what can be written at once, and says what has to happen for the rest.
+/// The unwritten replies of one connection, in order. No method blocks; [`Self::next_step`] returns what the caller
+/// must wait for.
 pub(crate) struct WriteBuffer {
-    /// Gone when the connection is over: the node may keep its sink longer than the socket.
+    /// Cleared when the connection ends, because the node may keep the reply sink, and thus this buffer, for longer.
     socket: Option<Arc<Socket>>,
     chunks: VecDeque<WriteChunk>,
-    /// Bytes of `pieces`, bodies that are not here included, and of what is being fetched.
+    /// All unwritten bytes, including bodies that are on disk or being fetched.
     bytes: usize,
-    /// Those of them that are in memory.
+    /// The part of `bytes` that the queued chunks keep in memory.
     memory_bytes: usize,
-    /// Something was written since [`Self::has_moved`] was asked.
+    /// Whether the connection has made progress since the last call of [`Self::take_progress`].
     progressed: bool,
-    /// So many bytes were taken off the front, to be read from disk; nothing may be written
-    /// before they are back.
+    /// The size of the bodies that were removed from the front to be read from disk. Nothing may be written until they
+    /// are back.
     fetching_bytes: Option<usize>,
-    /// There is room for them, and it is theirs.
+    /// The memory budget has admitted the current fetch.
     fetch_admitted: bool,
-    /// Only the connection's own task writes.
+    /// Only the connection's own task writes, because the socket uses TLS.
     defers_writes: bool,
 }
 
-/// A part of what waits.
+/// A part of the buffered output.
 pub(crate) enum WriteChunk {
-    /// Encoded replies.
     Encoded(BytesMut),
-    /// A long body, whose line stands before it and whose CRLF behind it.
+    /// A large body, which is not copied. Its reply line and trailing CRLF are in the adjacent chunks.
     Body(Bytes),
-    /// A reply whose body is not here; how much of memory it takes up.
+    /// A reply that is not encoded yet, and the bytes of memory that are counted for its body.
     Pending(PendingBodyReply, usize),
 }
 
-/// What has to happen before more can be written.
+/// What the writer must do before it can write more.
 pub(crate) enum WriteStep {
-    /// Nothing waits.
+    /// The buffer is empty.
     Idle,
-    /// The socket is full.
+    /// Wait until the socket is writable.
     WaitWritable,
-    /// The socket has room and the next thing is a body that is not here.
+    /// Read the bodies of these replies from disk, then call [`WriteBuffer::complete_fetch`].
     Fetch(Vec<PendingBodyReply>),
 }
 
@@ -100,17 +105,18 @@ impl WriteBuffer {
         }
     }
 
-    /// Bytes that wait.
+    /// Returns the number of unwritten bytes, including bodies on disk.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// About as many as there are waiting replies with a body. Each takes memory even if its body is on disk.
+    /// Returns the number of chunks, which approximates the number of buffered replies with a body. Each uses some
+    /// memory even if its body is on disk.
     pub(crate) fn chunk_count(&self) -> usize {
         self.chunks.len()
     }
 
-    /// Bytes in memory: here, or about to be.
+    /// Returns the bytes in memory, including those of an admitted fetch.
     pub(crate) fn memory_bytes(&self) -> usize {
         let reserved = self
             .fetching_bytes
@@ -119,27 +125,26 @@ impl WriteBuffer {
         self.memory_bytes + reserved
     }
 
-    /// Whether the client's socket took something since this was asked last.
+    /// Returns whether bytes were written, or a fetch completed, since the last call.
     pub(crate) fn take_progress(&mut self) -> bool {
         std::mem::take(&mut self.progressed)
     }
 
-    /// There is room for what is to be fetched.
+    /// Records that the memory budget has admitted the current fetch.
     pub(crate) fn admit_fetch(&mut self) {
         self.fetch_admitted = true;
     }
 
-    /// Whether everything is written.
+    /// Returns whether everything has been written.
     pub(crate) fn is_empty(&self) -> bool {
         self.chunks.is_empty() && self.fetching_bytes.is_none()
     }
 
-    /// Whether the socket is gone.
     pub(crate) fn is_closed(&self) -> bool {
         self.socket.is_none()
     }
 
-    /// Lets go of the socket and of everything that waits.
+    /// Drops the socket and all buffered replies.
     pub(crate) fn close(&mut self) {
         self.socket = None;
         self.chunks = VecDeque::new();
@@ -148,12 +153,12 @@ impl WriteBuffer {
         self.fetching_bytes = None;
     }
 
-    /// Encodes one answer behind what waits: into `scratch` while that is all there is.
+    /// Appends a reply. Encoded bytes collect in `scratch`, which logically follows the queued chunks.
     pub(crate) fn push_reply(&mut self, session_reply: SessionReply, scratch: &mut BytesMut) {
         match encode::to_wire(session_reply) {
             EncodedReply::Complete(reply) => self.append(&reply, scratch),
-            // When nothing is held up a body that is in memory goes straight out. Behind something
-            // that waits it stays where it is: memory is not to fill with what nobody reads.
+            // A body in memory is encoded at once only while little is buffered. Otherwise it stays pinned, so that
+            // memory does not fill with copies for a client that is not reading.
             EncodedReply::NeedsBody(pending) => {
                 match pending
                     .in_memory()
@@ -162,8 +167,8 @@ impl WriteBuffer {
                     Some(reply) => self.append(&reply, scratch),
                     None => {
                         self.push_scratch(scratch);
-                        // Who asks for one job again and again gets the same bytes of memory. The
-                        // one behind is at the front, and counts, when this one is written.
+                        // Consecutive replies for one job share the body's memory, so only the first counts it. The
+                        // next one is counted when it reaches the front and is encoded.
                         let same_job = matches!(
                             self.chunks.back(),
                             Some(WriteChunk::Pending(last, _)) if last.job() == pending.job()
@@ -190,7 +195,7 @@ impl WriteBuffer {
         self.chunks.push_back(chunk);
     }
 
-    /// Moves what is encoded behind what waits.
+    /// Moves the contents of `scratch` to the end of the queue.
     fn push_scratch(&mut self, scratch: &mut BytesMut) {
         if scratch.is_empty() {
             return;
@@ -206,7 +211,7 @@ impl WriteBuffer {
         scratch.clear();
     }
 
-    /// Whether answers are left to the connection's task. Then `scratch` waits, and nothing was written.
+    /// If only the connection's task may write, queues `scratch` and returns true.
     pub(crate) fn defer_write(&mut self, scratch: &mut BytesMut) -> bool {
         if self.defers_writes {
             self.push_scratch(scratch);
@@ -214,7 +219,7 @@ impl WriteBuffer {
         self.defers_writes
     }
 
-    /// Writes what waits and then `scratch`; what the socket does not take waits.
+    /// Writes the queued chunks and then `scratch`, and queues whatever the socket does not accept.
     pub(crate) fn flush_with(&mut self, scratch: &mut BytesMut) -> io::Result<()> {
         if self.chunks.is_empty() && self.fetching_bytes.is_none() {
             if let Some(socket) = &self.socket {
@@ -240,7 +245,7 @@ impl WriteBuffer {
         self.flush()
     }
 
-    /// Writes from the front of what waits as much as the socket takes.
+    /// Writes queued chunks until the socket is full or a body must be fetched.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         let Some(socket) = self.socket.clone() else {
             return Ok(());
@@ -268,7 +273,7 @@ impl WriteBuffer {
         Ok(())
     }
 
-    /// Whether the next thing can be written; a body that turns out to be in memory can.
+    /// Returns whether the first chunk can be written. A pending reply is encoded first if its body is in memory.
     fn prepare_front(&mut self) -> bool {
         let Some(WriteChunk::Pending(pending, memory_bytes)) = self.chunks.front() else {
             return !self.chunks.is_empty();
@@ -296,7 +301,7 @@ impl WriteBuffer {
         self.chunks.push_front(chunk);
     }
 
-    /// Takes `written` bytes off the front.
+    /// Removes `written` bytes from the front.
     fn advance(&mut self, mut written: usize) {
         self.bytes -= written;
         self.memory_bytes -= written;
@@ -319,7 +324,7 @@ impl WriteBuffer {
         }
     }
 
-    /// What has to happen now that [`Self::flush`] has written what it could.
+    /// Returns what to do after [`Self::flush`] has written what it could.
     pub(crate) fn next_step(&mut self) -> WriteStep {
         match self.chunks.front() {
             Some(WriteChunk::Pending(..)) => WriteStep::Fetch(self.begin_fetch()),
@@ -328,11 +333,11 @@ impl WriteBuffer {
         }
     }
 
-    /// Puts what was fetched where it was taken from.
+    /// Puts the fetched replies back at the front.
     pub(crate) fn complete_fetch(&mut self, chunks: Vec<WriteChunk>) {
         self.bytes -= self.fetching_bytes.take().unwrap_or(0);
         self.fetch_admitted = false;
-        // It is the client's turn now; how long the disk took is not its doing.
+        // This counts as progress, so that the time spent on the disk does not make the client look stalled.
         self.progressed = true;
         chunks
             .into_iter()
@@ -340,7 +345,8 @@ impl WriteBuffer {
             .for_each(|chunk| self.push_front(chunk));
     }
 
-    /// Takes a portion of owed bodies off the front; [`Self::fetching`] until it is back.
+    /// Removes pending replies from the front, up to [`FETCH_BYTES_MAX`] but at least one. Writing is suspended until
+    /// [`Self::complete_fetch`].
     fn begin_fetch(&mut self) -> Vec<PendingBodyReply> {
         let mut taken = Vec::new();
         let mut bytes = 0;

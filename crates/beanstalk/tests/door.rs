@@ -1,4 +1,4 @@
-//! The door between real sockets and a scripted node.
+//! Tests of the frontend, with real sockets and a fake node.
 
 mod fixture;
 
@@ -48,7 +48,7 @@ async fn replies_and_protocol_errors_keep_the_request_order() {
     .await;
 }
 
-/// Protocol 1.7 and edge 41: the body is thrown away as it comes, whatever its length.
+/// The body is discarded as it arrives, whatever its size (protocol 1.7 and edge 41).
 #[tokio::test]
 async fn an_oversized_body_is_discarded_and_rejected() {
     let fixture = Fixture::new();
@@ -112,7 +112,7 @@ async fn all_replies_of_one_apply_round_are_sent_in_one_write() {
             .await
             .expect("the frontend reads");
         until_true("all five are submitted", || session.unanswered() == 5).await;
-        // A reader that waits already sees each write by itself.
+        // A reader that is already waiting would return after the first of several writes.
         let reading = tokio::spawn(async move {
             let mut received = vec![0; 4096];
             let count = input
@@ -133,8 +133,7 @@ async fn all_replies_of_one_apply_round_are_sent_in_one_write() {
     }
 }
 
-/// Protocol 1.2 and edge 17: commands behind a quit are dropped, and the answers before it arrive
-/// whole.
+/// Commands after `quit` are dropped, and the earlier replies arrive intact (protocol 1.2 and edge 17).
 #[tokio::test]
 async fn quit_closes_the_connection_after_earlier_replies() {
     let fixture = Fixture::new();
@@ -147,7 +146,7 @@ async fn quit_closes_the_connection_after_earlier_replies() {
     until_true("the session is over", || fixture.connections() == 0).await;
 }
 
-/// Protocol 1.10.
+/// A half-close ends the blocked reserve, and the incomplete put is dropped (protocol 1.10).
 #[tokio::test]
 async fn a_half_closed_client_gets_all_replies_before_eof() {
     let fixture = Fixture::new();
@@ -167,7 +166,7 @@ async fn a_half_closed_client_gets_all_replies_before_eof() {
     until_true("the session is over", || fixture.connections() == 0).await;
 }
 
-/// Edge 147: 2000 pipelined puts then a half-close; all are stored and answered.
+/// All 2,000 puts that were pipelined before the half-close are executed and answered (edge 147).
 #[tokio::test]
 async fn commands_sent_before_a_half_close_run_despite_backpressure() {
     let fixture = Fixture::new();
@@ -199,8 +198,7 @@ async fn commands_sent_before_a_half_close_run_despite_backpressure() {
     assert_eq!(received, expected);
 }
 
-/// What stands behind a reserve that waits is not read again, and the hang-up is noticed all the
-/// same.
+/// The frontend stops reading after `quit`, but it must still detect the half-close.
 #[tokio::test]
 async fn a_half_close_after_quit_ends_a_blocked_reserve() {
     let fixture = Fixture::new();
@@ -225,7 +223,7 @@ async fn a_reset_is_detected_during_backpressure() {
     let session = fixture.session(1).await;
     session.pause_reading();
     ann.send_text("use a\r\n").await;
-    // A reset, as from a process that was killed with unread input.
+    // Closing with a linger time of zero sends a reset, like a process that is killed with unread input.
     socket2::SockRef::from(&ann.0)
         .set_linger(Some(Duration::ZERO))
         .expect("a socket");
@@ -233,7 +231,7 @@ async fn a_reset_is_detected_during_backpressure() {
     until_true("the session is over", || fixture.connections() == 0).await;
 }
 
-/// Edge 141.
+/// See edge 141 in the protocol specification.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_never_reads_blocks_only_itself() {
     for on_disk in [false, true] {
@@ -243,7 +241,7 @@ async fn a_client_that_never_reads_blocks_only_itself() {
         let mut slow = fixture.connect_client(address).await;
         slow.send_text(&"peek 1\r\n".repeat(2000)).await;
         let session = fixture.session(1).await;
-        // What it was allowed to submit has been answered; more is not taken.
+        // Wait until backpressure stops the frontend from submitting more requests.
         let submitted = || session.submission_sizes.lock().iter().sum::<usize>();
         let start = std::time::Instant::now();
         let (mut before, mut unchanged_since) = (0, start);
@@ -272,7 +270,7 @@ async fn a_client_that_never_reads_blocks_only_itself() {
             );
         }
 
-        // When it reads at last it gets everything, whole and in order.
+        // Once the slow client starts reading, it gets every reply intact.
         let mut expected = b"FOUND 1 65000\r\n".to_vec();
         expected.extend(vec![b'x'; 65_000]);
         expected.extend(b"\r\n");
@@ -287,8 +285,7 @@ async fn a_client_that_never_reads_blocks_only_itself() {
     }
 }
 
-/// Protocol 1: a client blocks only itself. One that never stops talking, and reads what it is
-/// told, must not keep the only thread from the others.
+/// A client that sends and reads continuously must not monopolize the runtime's only thread (protocol 1).
 #[tokio::test]
 async fn a_client_that_never_stops_sending_blocks_only_itself() {
     let fixture = Fixture::new();
@@ -313,7 +310,7 @@ async fn a_client_that_never_stops_sending_blocks_only_itself() {
     quick.await.expect("the quick one is answered");
 }
 
-/// A client on threads of its own that talks and reads for as long as it lives.
+/// A client that sends commands and reads replies on its own threads until it is dropped.
 struct Flood {
     socket: std::net::TcpStream,
     received_bytes: std::sync::Arc<std::sync::atomic::AtomicUsize>,
@@ -342,7 +339,7 @@ impl Flood {
         }
     }
 
-    /// Waits until it is in full flow.
+    /// Waits until the flood has received 1 MB of replies.
     fn wait_until_running(&self) {
         let start = std::time::Instant::now();
         while self
@@ -365,7 +362,6 @@ impl Drop for Flood {
     }
 }
 
-/// Bodies from disk keep their place among answers that are at hand.
 #[tokio::test]
 async fn a_body_from_disk_keeps_its_position_among_the_replies() {
     let fixture = Fixture::new();
@@ -381,8 +377,7 @@ async fn a_body_from_disk_keeps_its_position_among_the_replies() {
     ann.expect_eof().await;
 }
 
-/// Design 10.6: owed bytes are bounded; when somebody else needs the room, whoever takes nothing is
-/// closed.
+/// The memory for unsent replies is limited, and stalled connections are closed when others need it (design 10.6).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_never_read_are_evicted_for_one_that_does() {
     let fixture = Fixture::new();
@@ -395,14 +390,14 @@ async fn clients_that_never_read_are_evicted_for_one_that_does() {
     let Listen::Tcp(address) = fixture.start_with(settings).await else {
         panic!("asked for TCP");
     };
-    // What is submitted of each is more than the kernel's buffers and the bound together.
+    // The replies for each client exceed the kernel's buffers and the budget together.
     let mut stalled = Vec::new();
     for _ in 0..20 {
         let mut client = fixture.connect_client(address).await;
         client.send_text(&"peek 1\r\n".repeat(1000)).await;
         stalled.push(client);
     }
-    // Doors let in by turn: they are in when this one is.
+    // Fetches are admitted in arrival order, so this client competes with the stalled ones.
     let mut quick = fixture.connect_client(address).await;
     quick.send_text(&"peek 1\r\n".repeat(300)).await;
     for _ in 0..300 {
@@ -410,11 +405,11 @@ async fn clients_that_never_read_are_evicted_for_one_that_does() {
         quick.expect_text(&"x".repeat(60_000)).await;
         quick.expect_text("\r\n").await;
     }
-    // How many portions fit depends on how much of each the kernel has taken; not twenty and one.
+    // How many connections fit depends on how much the kernel has buffered, but not all 21 do.
     until_true("some are closed", || fixture.connections() <= 20).await;
 }
 
-/// COMPAT: a client that is only slow stays connected.
+/// COMPAT promises that a client that is merely slow stays connected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_readers_stay_connected_although_their_replies_exceed_the_budget() {
     for on_disk in [true, false] {
@@ -430,14 +425,14 @@ async fn run_slow_readers(on_disk: bool) {
     for _ in 0..8 {
         let mut client = fixture.connect_client(address).await;
         readers.push(tokio::spawn(async move {
-            // More than the kernel's buffers hold, so that all of them are owed at the same time.
+            // This exceeds the kernel's buffers, so all clients have unsent replies at the same time.
             client.send_text(&"peek 1\r\n".repeat(400)).await;
             let mut expected = b"FOUND 1 60000\r\n".to_vec();
             expected.extend(vec![b'x'; 60_000]);
             expected.extend(b"\r\n");
             let mut received = vec![0; expected.len()];
             for round in 0..400 {
-                // The pace of a client that has something to do with what it reads.
+                // Simulates the time that a client spends on each reply.
                 tokio::time::sleep(Duration::from_millis(3)).await;
                 tokio::time::timeout(fixture::TIMEOUT, client.0.read_exact(&mut received))
                     .await
@@ -452,8 +447,7 @@ async fn run_slow_readers(on_disk: bool) {
     }
 }
 
-/// Design 11: what a client merely announces costs nothing, what it sends and never finishes is
-/// bounded.
+/// The input budget counts the bytes received, not the announced size of a body (design 11).
 #[tokio::test]
 async fn the_longest_stalled_sender_of_a_body_is_evicted() {
     let fixture = Fixture::new();
@@ -529,7 +523,7 @@ async fn long_watch_lists_stop_growing_at_the_limit_and_short_ones_do_not() {
     }
 }
 
-/// A large body has a place of its own: it keeps other large ones waiting, and nobody else.
+/// A large body needs a permit, so it delays only other large bodies.
 #[tokio::test]
 async fn a_stalled_large_body_does_not_delay_small_ones() {
     let fixture = Fixture::new();
@@ -622,7 +616,7 @@ async fn listeners_follow_the_nodes_serving_state() {
     ann.expect_text("USING a\r\n").await;
 }
 
-/// The process may keep what it makes later to itself: who could connect before still can.
+/// The process may have tightened its umask meanwhile, which must not lock out existing clients.
 #[tokio::test]
 async fn a_reopened_unix_socket_keeps_its_file_mode() {
     use std::os::unix::fs::PermissionsExt;
@@ -647,7 +641,7 @@ async fn a_reopened_unix_socket_keeps_its_file_mode() {
     .await;
 }
 
-/// Protocol 8.1 and edge 134.
+/// See protocol 8.1 and edge 134.
 #[tokio::test]
 async fn a_stale_unix_socket_is_replaced_and_another_file_is_not() {
     let dir = tempfile::tempdir().expect("a temporary directory");

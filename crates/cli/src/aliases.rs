@@ -1,4 +1,4 @@
-//! Command lines that other queue services spell differently, where a clap alias cannot express the difference.
+//! Translates command lines in the syntax of other queue services, where a clap alias cannot express the difference.
 
 use std::ffi::OsString;
 
@@ -19,7 +19,7 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
     let (command, rest, dropped_flag): (&[&str], _, _) = match words {
         ["consumer", "rotate-secret", rest @ ..] => match has_flag("--overlap") {
             true => (&["webhooks", "rotate-secret"], rest, None),
-            // There, the old secret stops signing immediately.
+            // In the other syntax, the old secret stops signing immediately.
             false => (&["webhooks", "rotate-secret", "--overlap=0"], rest, None),
         },
         ["consumer", rest @ ..] if has_flag("--pull") => {

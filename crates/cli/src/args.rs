@@ -101,7 +101,7 @@ impl CommonArgs {
         self.endpoint.connect()
     }
 
-    /// Prints the server's text with `--json`, otherwise the result of `format`.
+    /// Prints the server's JSON unchanged with `--json`, and otherwise the result of `format`.
     pub(crate) fn print<T: DeserializeOwned>(
         &self,
         response: &Response<T>,

@@ -20,7 +20,8 @@ pub struct ConfirmArgs {
     pub dry_run: bool,
 }
 
-/// Whether to perform `action`: true with `--yes` or after confirmation on a terminal, false with `--dry-run`.
+/// Whether to perform `action`: true with `--yes` or after confirmation on a terminal, and false with `--dry-run`.
+/// Fails if the user declines or there is no terminal.
 pub(crate) fn confirmed(action: &str, confirm: &ConfirmArgs) -> Result<bool, Failure> {
     if confirm.dry_run {
         print(&format!("would {action}\n"));
@@ -36,7 +37,8 @@ pub(crate) fn confirmed(action: &str, confirm: &ConfirmArgs) -> Result<bool, Fai
     prompt(action).map(|()| true)
 }
 
-/// Warns of a loss and, on a terminal, asks whether to continue. Scripts only get the warning.
+/// Prints warnings about data loss and, on a terminal without `--yes` or `--dry-run`, asks whether to continue. Scripts
+/// only get the warnings.
 pub fn accept_loss(warnings: &[String], confirm: &ConfirmArgs) -> Result<(), Failure> {
     for warning in warnings {
         let _ = writeln!(io::stderr(), "warning: {warning}");
@@ -49,7 +51,7 @@ pub fn accept_loss(warnings: &[String], confirm: &ConfirmArgs) -> Result<(), Fai
 
 fn prompt(action: &str) -> Result<(), Failure> {
     let mut err = io::stderr().lock();
-    // A failed prompt is harmless: only an explicit yes confirms.
+    // A failure to write the prompt is harmless, because only an explicit yes confirms.
     let _ = write!(err, "{action}? [y/N] ").and_then(|()| err.flush());
     let mut line = String::new();
     let read = io::stdin().read_line(&mut line);

@@ -15,7 +15,8 @@ pub enum Exit {
     Failed = 1,
     /// The command line is invalid. Nothing was started.
     Usage = 64,
-    /// Stored data is corrupt. The data directory is quarantined until `trellis rebuild`.
+    /// A data directory, backup or progress file is corrupt. A node's corrupt data directory is quarantined until
+    /// `trellis rebuild`.
     Damaged = 65,
     /// A required server does not respond.
     Unreachable = 69,
@@ -37,7 +38,7 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// Interprets an exit code, if a restart with the same configuration would fail in the same way.
+    /// Returns the variant for `code` if a restart with the same configuration would fail in the same way.
     pub fn permanent(code: i32) -> Option<Self> {
         [
             Self::Usage,
@@ -67,7 +68,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Prefixes the message with what the error concerns.
+    /// Prefixes the message with `subject` and a colon.
     pub fn context(self, subject: impl std::fmt::Display) -> Self {
         Self::new(self.exit, format!("{subject}: {}", self.message))
     }

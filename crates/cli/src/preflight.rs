@@ -72,7 +72,7 @@ impl Impact {
 /// Parses a request body from user input, with the error that the server would return for it.
 pub(crate) fn parse_body<T: DeserializeOwned>(json: &str) -> Result<T, ClientError> {
     serde_json::from_str(json).map_err(|error| {
-        // The user never saw the JSON to which the position refers.
+        // serde's position refers to JSON that the CLI generated, so it is removed from the message.
         let position = format!(" at line {} column {}", error.line(), error.column());
         Problem::new(Code::Malformed, error.to_string().replace(&position, "")).into()
     })
@@ -91,7 +91,7 @@ pub fn parse_change(
     parse_body(&change.to_string())
 }
 
-/// A queue's current values of all fields of `ChangedSettings`; null for a plain tube.
+/// A queue's current settings, including the SQS ones, in the form of `ChangedSettings`. It is null for a plain tube.
 pub(crate) fn all_settings(queue: &Queue) -> Value {
     let mut settings = json!(queue.settings);
     if let (Value::Object(fields), Some(sqs)) = (&mut settings, queue.sqs) {
@@ -104,14 +104,15 @@ fn validate(settings: &Map<String, Value>) -> Result<(), Problem> {
     validate_settings(settings).map_err(|detail| Problem::new(Code::Malformed, detail))
 }
 
-/// Validates a change of a queue that need not exist yet. A `dry_run` needs only read permission.
+/// Validates a change of a queue, which need not exist yet, and returns its effect on existing messages. With
+/// `dry_run`, a missing permission causes only a notice.
 pub fn preview(
     client: &Client,
     queue: &str,
     change: &ProposedChange,
     dry_run: bool,
 ) -> Result<Impact, ClientError> {
-    // Validated here too, for nodes of a release without the preview route.
+    // The settings are also validated locally, because nodes of earlier releases have no preview route.
     if let Value::Object(settings) = json!(change.settings) {
         validate(&settings)?;
     }
@@ -159,7 +160,8 @@ pub fn preview(
     })
 }
 
-/// Counts by the time of sending, which is all that a node without the preview route offers.
+/// Estimates how many messages a retention discards, for a node without the preview route. Such a node can only count
+/// messages by the time since they were sent.
 fn estimate_discards(client: &Client, queue: &str, retention: u64) -> Result<Preview, ClientError> {
     let older_than = |seconds: u64| -> Result<u64, ClientError> {
         let selection = NewSelection {

@@ -5,14 +5,14 @@ use std::ops::RangeInclusive;
 use serde_json::{Map, Value, json};
 use trellis_api::sqs::{DELAY_SECONDS_MAX, FIFO_SUFFIX, MESSAGE_BYTES_MAX, WAIT_SECONDS_MAX};
 
-/// The key of the SQS-only settings among the settings of a queue.
+/// The field of a queue's settings that holds the SQS-only settings.
 pub(crate) const SQS: &str = "sqs";
 
 const ATTRIBUTE_NAMES: &str = "ContentBasedDeduplication, DeduplicationScope, DelaySeconds, FifoQueue, FifoThroughputLimit, \
     MaximumMessageSize, MessageRetentionPeriod, ReceiveMessageWaitTimeSeconds, RedrivePolicy or VisibilityTimeout";
 
-/// The settings that one attribute of `queue` stands for. Those of [`SQS`] are in an object of that name. As in SQS, any
-/// value may be a string.
+/// Returns the settings that one SQS attribute of `queue` corresponds to. The SQS-only ones are nested under [`SQS`].
+/// As in SQS, any value may be a string.
 pub(crate) fn translate(
     queue: &str,
     name: &str,
@@ -99,7 +99,7 @@ fn parse_number(name: &str, text: &str, allowed: RangeInclusive<u32>) -> Result<
     })
 }
 
-/// The target may be an ARN or just a name. An empty text removes the policy.
+/// Translates a `RedrivePolicy`, whose target may be an ARN or a queue name. An empty text removes the policy.
 fn redrive_policy(source: &str, text: &str) -> Result<Value, String> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]

@@ -38,12 +38,12 @@ fn too_long_error(text: &str) -> String {
     format!("the duration {text:?} is too long")
 }
 
-/// A duration in seconds.
+/// Parses a duration as seconds.
 pub(crate) fn seconds(text: &str) -> Result<u32, String> {
     u32::try_from(duration_in(Duration::from_secs(1), text)?).map_err(|_| too_long_error(text))
 }
 
-/// A positive duration in days.
+/// Parses a positive duration as whole days.
 pub fn days(text: &str) -> Result<u32, String> {
     let days = duration_in(Duration::from_secs(24 * 3_600), text)?;
     match u32::try_from(days) {
@@ -86,7 +86,7 @@ fn or_unlimited<T>(
     }
 }
 
-/// An integer, or `unlimited`.
+/// Parses an integer or `unlimited`.
 pub(crate) fn limit(text: &str) -> Result<Limit<u64>, String> {
     or_unlimited(text, |text| {
         text.parse()
@@ -94,17 +94,17 @@ pub(crate) fn limit(text: &str) -> Result<Limit<u64>, String> {
     })
 }
 
-/// A size, or `unlimited`.
+/// Parses a size in bytes or `unlimited`.
 pub(crate) fn size(text: &str) -> Result<Limit<u64>, String> {
     or_unlimited(text, bytes)
 }
 
-/// A duration, or `unlimited`.
+/// Parses a duration in seconds or `unlimited`.
 pub(crate) fn age(text: &str) -> Result<Limit<u32>, String> {
     or_unlimited(text, seconds)
 }
 
-/// `10/s`, `100/min`, `500/2h` or `unlimited`.
+/// Parses a rate such as `10/s`, `100/min` or `500/2h`, or `unlimited`.
 pub(crate) fn rate(text: &str) -> Result<Limit<Rate>, String> {
     or_unlimited(text, |text| {
         let parsed = text.split_once('/').and_then(|(starts, per)| {
@@ -124,7 +124,7 @@ pub(crate) fn rate(text: &str) -> Result<Limit<Rate>, String> {
     })
 }
 
-/// A duration in seconds, or `off`.
+/// Parses the retention of the message history in seconds. `off`, `none` and `0` disable it.
 pub(crate) fn history(text: &str) -> Result<Limit<u32>, String> {
     match text {
         "off" | "none" | "0" => Ok(None),

@@ -1,31 +1,33 @@
+//! Tracks which of the leader's messages each member has acknowledged, to confirm read indexes.
+//!
+//! A read is linearizable only if a majority acknowledges a message that the leader sent after the read began. openraft
+//! tracks acknowledgements too, but it can attribute the response to an old append to a newer, empty append that ends
+//! at the same index. A leader that was paused, and then finds old responses in its sockets, would take them as proof
+//! that it still leads, although another node has been elected.
+//!
+//! The network layer therefore matches each response with its own request, and records that request's term and send
+//! time here. See design 6.2 and 15.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use trellis_types::NodeId;
 
-/// When this leader sent the newest message that each member has accepted.
-///
-/// openraft keeps the same for itself, but takes an answer for all messages that it could be the
-/// answer to: that of an older append counts for a newer one that carries no entries and so ends at
-/// the same place. A leader that was stopped for a while and finds old answers in its sockets would
-/// read them as support after its return, while another has been elected. Here every answer belongs
-/// to its own request.
-///
-/// Source: design 6 (a read needs a majority that was asked after it began).
+/// For each member, the term and send time of the latest message that it has acknowledged.
 #[derive(Default)]
 pub(crate) struct AckTracker(Mutex<BTreeMap<NodeId, (u64, Instant)>>);
 
 impl AckTracker {
-    /// `member` has accepted what was sent at `sent` in `term`.
+    /// Records that `member` acknowledged a message that was sent at `sent_at` in `term`.
     pub(crate) fn record(&self, member: NodeId, term: u64, sent_at: Instant) {
         let mut acks = self.0.lock();
         let latest = acks.entry(member).or_insert((term, sent_at));
         *latest = (*latest).max((term, sent_at));
     }
 
-    /// Whether a majority of each set of `voters` has accepted something that was sent in `term` and
-    /// not before `asked`. `me`, the leader, accepts itself.
+    /// Returns whether a majority of each set in `voters` has acknowledged a message that was sent in `term`, at or
+    /// after `since`. The leader `me` counts as having acknowledged.
     pub(crate) fn has_majority<'a>(
         &self,
         voters: impl IntoIterator<Item = &'a BTreeSet<NodeId>>,
@@ -58,8 +60,8 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// Found on paper: after a pause an answer to what was sent before it is no support for a read
-    /// that began after it, whatever is under way by then.
+    /// After a pause, the leader may receive responses to messages that it sent before the pause. They must not confirm
+    /// a read that began after it.
     #[test]
     fn only_messages_sent_after_the_read_began_confirm_it() {
         let (acks, read_start) = (AckTracker::default(), Instant::now());

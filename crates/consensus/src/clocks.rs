@@ -1,30 +1,32 @@
+//! Collects the voters' estimates of cluster time during an election.
+//!
+//! Cluster time is the replicated clock that timestamps log entries, and a new leader must continue it. Replies to vote
+//! requests therefore carry the voter's estimate, and the candidate stores them by term. See design 4.3 and 15.
+
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use parking_lot::Mutex;
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
-/// Tells what this node knows of time, for its answers to vote requests.
+/// Returns this node's clock readings, which it includes in its replies to vote requests.
 pub type ClockSource = Arc<dyn Fn() -> pb::Clock + Send + Sync>;
 
-/// What a voter told of time, and when its answer arrived here: a slow disk may lie between that and
-/// its election, and its clock runs on meanwhile.
+/// The clock readings from one voter's reply.
 #[derive(Clone, Copy, Debug)]
 pub struct VoterClock {
-    /// Who told.
     pub node: NodeId,
-    /// What it told.
     pub clock: pb::Clock,
-    /// When that arrived, on this node's monotonic clock.
+    /// When the reply arrived, on this node's monotonic clock. A slow disk can delay the end of the election, so the
+    /// new leader must add the time that has passed since.
     pub received_at: Instant,
 }
 
-/// Terms of which answers are kept: a candidate asks for one at a time.
+/// The number of terms for which voters' clocks are kept. A few suffice, because a candidate campaigns for one term at
+/// a time.
 const TERMS_KEPT: usize = 4;
 
-/// What others tell of time when they are asked for their vote, and what this node tells them.
-///
-/// Source: design 4 and 15.
+/// The source of this node's clock readings, and the readings that it has received from voters.
 #[derive(Default)]
 pub(crate) struct ElectionClocks {
     source: Mutex<Option<ClockSource>>,
@@ -36,12 +38,13 @@ impl ElectionClocks {
         *self.source.lock() = Some(source);
     }
 
+    /// Returns this node's readings, or `None` if no source is set.
     pub(crate) fn local_clock(&self) -> Option<pb::Clock> {
         let source = self.source.lock().clone();
         source.map(|source| source())
     }
 
-    /// `node` told this just now.
+    /// Stores the readings that `node` has just sent in reply to a vote or pre-vote request for `term`.
     pub(crate) fn record(&self, term: u64, node: NodeId, clock: pb::Clock) {
         let voter_clock = VoterClock {
             node,

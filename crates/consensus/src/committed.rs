@@ -1,8 +1,9 @@
 //! Protects committed entries from a leader that lacks them.
 //!
 //! Raft assumes that disks lose nothing. If a node silently loses the end of its log, it can form a majority with a
-//! lagging node, and elect a leader without entries that were committed. Only a node that still has those entries can
-//! notice. openraft does not check, so this module does before each request is passed on.
+//! lagging node and elect a leader that lacks committed entries. Only a node that still has those entries can notice.
+//! openraft does not check for this, so [`CommitGuard`] checks appends, heartbeats and snapshots before they are passed
+//! to openraft.
 
 use std::sync::Arc;
 
@@ -15,17 +16,19 @@ use crate::{
     raft::{LogId, RaftVote, StateMachine, TypeConfig},
 };
 
+/// Compares the log IDs in a leader's request with the last entry that this node knows to be committed.
 #[derive(Clone)]
 pub(crate) struct CommitGuard {
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) store: Arc<dyn StateStore>,
-    /// What this node knew to be committed when it started. Raft's metrics are empty until its task runs.
+    /// The last committed entry according to this node's disk at startup. openraft's metrics are empty until its task
+    /// runs.
     pub(crate) committed_at_start: Option<LogId>,
 }
 
 impl CommitGuard {
-    /// Refuses a request of the leader with this `vote`, and quarantines the node, if one of the leader's entries `ids`
-    /// proves that its log lacks a committed entry.
+    /// Rejects a request from the leader with this `vote`, and quarantines this node, if one of the leader's log IDs
+    /// `ids` proves that its log lacks a committed entry.
     pub(crate) async fn check(
         &self,
         vote: RaftVote,
@@ -41,7 +44,8 @@ impl CommitGuard {
         let Some((committed, conflicting)) = conflict else {
             return Ok(());
         };
-        // A deposed leader may have entries that were never committed. Raft rejects its request.
+        // A deposed leader may have entries that were never committed. That is no data loss, and openraft rejects its
+        // request anyway.
         let is_current = self
             .raft
             .with_raft_state(move |state| vote >= *state.vote_ref());
@@ -59,7 +63,7 @@ impl CommitGuard {
     }
 }
 
-/// Whether no log can contain both entries. Within one log, IDs increase with the index.
+/// Returns whether no log can contain both entries. Within one log, IDs increase with the index.
 fn contradicts(a: LogId, b: LogId) -> bool {
     a.cmp(&b) != a.index.cmp(&b.index)
 }

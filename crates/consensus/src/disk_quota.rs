@@ -1,24 +1,28 @@
+//! Limits how many bytes of log entries are accepted between two checks of the free disk space.
+//!
+//! The node checks its free space only a few times a second, and a fast producer can fill a disk between two checks.
+//! Each check therefore sets a quota, which entries then use up (ADR 0009).
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Bytes of entries that there is room for on disk until somebody looks again. Whoever looks does so a few
-/// times a second; a fast disk is full sooner.
+/// The bytes of entries that may still be written before the next check of the free disk space.
 #[derive(Debug)]
 pub struct DiskQuota(AtomicU64);
 
 impl Default for DiskQuota {
-    /// Nobody has looked.
+    /// The quota is unlimited until the first check.
     fn default() -> Self {
         Self(AtomicU64::new(u64::MAX))
     }
 }
 
 impl DiskQuota {
-    /// So many there are now; `u64::MAX` is no bound.
+    /// Replaces the remaining quota. `u64::MAX` means unlimited.
     pub fn set(&self, bytes: u64) {
         self.0.store(bytes, Ordering::Relaxed);
     }
 
-    /// So many are used; how many there were before.
+    /// Deducts `bytes`, stopping at zero, and returns the previous quota.
     pub(crate) fn consume(&self, bytes: u64) -> u64 {
         let subtract =
             |remaining: u64| (remaining != u64::MAX).then(|| remaining.saturating_sub(bytes));
@@ -28,7 +32,8 @@ impl DiskQuota {
         previous.unwrap_or_else(|unbounded| unbounded)
     }
 
-    /// An entry of so many is on its way. True if it is the first that has none.
+    /// Deducts an entry of `bytes`, and returns whether this call reduced the quota to zero. It returns false if the
+    /// quota was already zero.
     pub fn is_exhausted_by(&self, bytes: u64) -> bool {
         let previous = self.consume(bytes);
         previous != u64::MAX && previous != 0 && previous <= bytes

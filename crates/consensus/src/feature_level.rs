@@ -1,26 +1,23 @@
+//! Detects that the cluster uses a feature level that this binary does not support (design 13.2).
+
 use std::io;
 
 use tokio::sync::watch;
 use trellis_queue::FEATURE_LEVEL;
 
-/// The cluster speaks of things that this binary does not understand: it would misread entries, and
-/// its state would differ from the others'.
+/// The cluster's feature level is higher than this binary supports. If the node continued, it would misinterpret
+/// entries and its state would diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster uses feature level {cluster_level}, but this version supports only level {FEATURE_LEVEL}; install a \
      newer version (docs/errors/feature-level.md)"
 )]
 pub struct UnsupportedLevelError {
-    /// The level in use.
     pub cluster_level: u32,
 }
 
 impl UnsupportedLevelError {
-    /// Whether this binary understands `level`.
-    ///
-    /// # Errors
-    ///
-    /// That it does not.
+    /// Fails if this binary does not support `level`.
     pub fn check(level: u32) -> Result<(), Self> {
         match level > FEATURE_LEVEL {
             true => Err(Self {
@@ -30,7 +27,7 @@ impl UnsupportedLevelError {
         }
     }
 
-    /// What a store's error says of a level, if that is what it is about.
+    /// Extracts this error from a store's I/O error, if that wraps one.
     pub(crate) fn from_io_error(error: &io::Error) -> Option<Self> {
         error.get_ref()?.downcast_ref().copied()
     }
@@ -42,7 +39,7 @@ impl From<UnsupportedLevelError> for io::Error {
     }
 }
 
-/// Resolves when something too new was met.
+/// Resolves once the node has encountered an unsupported feature level.
 pub(crate) async fn wait_for_unsupported(
     mut receiver: watch::Receiver<Option<UnsupportedLevelError>>,
 ) -> UnsupportedLevelError {
@@ -51,7 +48,7 @@ pub(crate) async fn wait_for_unsupported(
             return error;
         }
         if receiver.changed().await.is_err() {
-            // Raft is gone, and will meet nothing any more.
+            // The sender is gone because Raft has stopped, so no error can arrive anymore.
             std::future::pending::<()>().await;
         }
     }

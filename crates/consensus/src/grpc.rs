@@ -1,3 +1,5 @@
+//! Sends Raft messages to other members over gRPC.
+
 use std::{
     future::Future,
     pin::Pin,
@@ -13,19 +15,19 @@ use trellis_rpc::{
 
 use crate::{Member, Transport, TransportError, TransportResult};
 
-/// Raft's messages over gRPC: log entries, heartbeats and snapshots on connections of their own.
+/// The [`Transport`] of a real cluster. Appends, heartbeats and snapshots use separate connections. Votes and
+/// leadership transfers share the heartbeat connection.
 #[derive(Clone)]
 pub struct GrpcTransport {
     peers: Peers,
 }
 
 impl GrpcTransport {
-    /// Uses the connections of `peers`.
     pub fn new(peers: Peers) -> Self {
         Self { peers }
     }
 
-    /// Asks one question on `lane`.
+    /// Makes one gRPC call to the member `to`, on its channel of the given kind.
     fn call_peer<T, F>(
         &self,
         to: &Member,
@@ -123,8 +125,7 @@ impl Transport for GrpcTransport {
     }
 }
 
-/// A stream with a name: the compiler cannot see that a boxed one may be sent, deep inside tonic's
-/// futures.
+/// Wraps a boxed stream in a concrete type. Without it, the compiler cannot prove that tonic's futures are `Send`.
 struct RequestStream<T>(BoxStream<'static, T>);
 
 impl<T> Stream for RequestStream<T> {
@@ -135,7 +136,8 @@ impl<T> Stream for RequestStream<T> {
     }
 }
 
-/// A refusal or a missing connection wants a pause; what broke underway does not.
+/// Classifies a gRPC error. openraft backs off if the member is unreachable or has refused the call, and retries at
+/// once if the connection broke during the call.
 fn transport_error(status: Status) -> TransportError {
     let reason = format!("{:?}: {}", status.code(), status.message());
     match status.code() {

@@ -1,17 +1,15 @@
-//! How message history is read from a state store (docs/adr/0019).
+//! The interface for reading message history from a state store (ADR 0019).
 
 use std::{collections::BTreeMap, io, ops::Range};
 
 use bytes::Bytes;
 
-/// The stored history, including every record up to the entry at which this was created. Records that are deleted later
-/// may be missing.
+/// A view of the stored message history. It includes the records of all entries up to the one at which the view was
+/// created, except that records deleted since then may be missing.
 pub trait HistorySource: Send {
-    /// Passes the entries in a range to `visit` in key order, until it returns false. May block.
+    /// Passes the keys and values in the range `keys` to `visit` in key order, until it returns false. This may block.
     ///
-    /// # Errors
-    ///
-    /// The disk fails, or a snapshot has replaced the state.
+    /// Fails if the disk fails or a snapshot has replaced the state.
     fn scan(
         &self,
         keys: Range<Vec<u8>>,
@@ -19,7 +17,7 @@ pub trait HistorySource: Send {
     ) -> io::Result<()>;
 }
 
-/// History in memory.
+/// A history that is held entirely in memory.
 impl HistorySource for BTreeMap<Vec<u8>, Bytes> {
     fn scan(
         &self,

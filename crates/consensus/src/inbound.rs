@@ -1,3 +1,16 @@
+//! Handles the Raft messages that other members send to this node.
+//!
+//! [`RaftInbound`] decodes each request and passes it to openraft. It adds these rules:
+//! - All messages are rejected until Raft is started, so that a node with a stale data directory can be detected before
+//!   it votes (design 12.5).
+//! - Entries must be contiguous and must not contradict a committed entry ([`CommitGuard`]).
+//! - Entries are rejected while the node's disk quota is used up (ADR 0009).
+//! - A heartbeat is acknowledged without waiting for the disk (ADR 0003).
+//! - A node whose state has diverged refuses a leadership transfer (ADR 0005).
+//!
+//! Errors are gRPC statuses. UNAVAILABLE usually means that Raft is not running, INVALID_ARGUMENT that the request is
+//! malformed, and DATA_LOSS that it contradicts a committed entry or carries a corrupt snapshot.
+
 use std::{
     collections::VecDeque,
     sync::{
@@ -33,7 +46,7 @@ use crate::{
     snapshot_receive::{self, DownloadState, SharedSpaceError},
 };
 
-/// Answers Raft's messages, whatever carries them. Cheap to clone.
+/// The receiving end of Raft's RPCs, independent of the transport. Clones share their state.
 #[derive(Clone)]
 pub struct RaftInbound(Arc<Inner>);
 
@@ -43,15 +56,17 @@ struct Inner {
     commit_guard: CommitGuard,
     clocks: Arc<ElectionClocks>,
     running: AtomicBool,
-    /// See [`Consensus::take_entries`](crate::Consensus::take_entries).
+    /// See [`Consensus::set_append_quota`](crate::Consensus::set_append_quota).
     disk_quota: DiskQuota,
-    /// See [`Consensus::distrust_state`](crate::Consensus::distrust_state).
+    /// See [`Consensus::mark_state_diverged`](crate::Consensus::mark_state_diverged).
     state_diverged: Arc<AtomicBool>,
     applied: Arc<AppliedState>,
     snapshot_stall_timeout: Duration,
-    /// One snapshot at a time; what an earlier transfer has brought before it broke.
+    /// Locked during a snapshot download, so that only one runs at a time. Between downloads it keeps the progress of
+    /// an interrupted one.
     download_state: Arc<tokio::sync::Mutex<DownloadState>>,
     snapshot_space_error: SharedSpaceError,
+    /// See [`RaftInbound::report_idle_with`].
     is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -81,7 +96,7 @@ impl RaftInbound {
         }))
     }
 
-    /// Whether both answer for the same run of a node.
+    /// Returns whether both handles belong to the same Raft instance. A restarted node has a new one.
     pub(crate) fn is_same_instance(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -90,8 +105,8 @@ impl RaftInbound {
         self.0.running.store(running, Ordering::Release);
     }
 
-    /// Replies to the leader report what `is_idle` returns: whether no client of this node is waiting. The leader may
-    /// then delay the news of a commit. Only the first call has an effect.
+    /// Sets the function that returns whether no client of this node is waiting. Replies on an append stream report the
+    /// result, and the leader may delay commit notices to an idle follower. Only the first call has an effect.
     pub fn report_idle_with(&self, is_idle: impl Fn() -> bool + Send + Sync + 'static) {
         self.0.is_idle.get_or_init(|| Box::new(is_idle));
     }
@@ -108,13 +123,13 @@ impl RaftInbound {
         self.0.snapshot_space_error.lock().clone()
     }
 
-    /// Whether so many bytes of entries may come: as long as there is any room, however many, or a large
-    /// entry would never come.
+    /// Deducts `bytes` from the disk quota, and returns whether the entries may be appended. Any remaining quota admits
+    /// the whole request, because a large entry might otherwise never fit.
     fn charge_quota(&self, bytes: u64) -> bool {
         self.0.disk_quota.consume(bytes) > 0
     }
 
-    /// Before a node has heard that it may, it takes no part: neither votes nor appends.
+    /// Returns openraft's handle, or UNAVAILABLE if Raft has not been started or has stopped.
     fn running_raft(&self) -> Result<&Raft<TypeConfig, StateMachine>, Status> {
         match self.0.running.load(Ordering::Acquire) {
             true => Ok(&self.0.raft),
@@ -124,7 +139,7 @@ impl RaftInbound {
         }
     }
 
-    /// Passes on a request unless it contradicts a committed entry.
+    /// Returns the request unless it contradicts a committed entry.
     async fn check_request(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -135,23 +150,21 @@ impl RaftInbound {
         Ok(request)
     }
 
-    /// Log entries, pipelined. An accepted request with `omit_reply` gets no reply.
+    /// Serves a pipelined stream of appends. An accepted request with `omit_reply` gets no reply.
     ///
-    /// # Errors
-    ///
-    /// UNAVAILABLE if this node does not take part in Raft; in the stream INVALID_ARGUMENT for what is
-    /// no request, and RESOURCE_EXHAUSTED for entries while it takes none.
+    /// The stream ends with an error at the first request that is invalid, or that carries entries while the disk quota
+    /// is used up (RESOURCE_EXHAUSTED).
     pub fn append(
         &self,
         requests: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<pb::AppendReply, Status>>, Status> {
         let raft = self.running_raft()?;
-        // openraft's stream carries no errors inwards: the first one ends it, and is told behind
-        // the replies to what came before.
+        // openraft's input stream cannot carry errors. The first error therefore ends that stream, and is sent after
+        // the replies to the earlier requests.
         let first_error = Arc::new(Mutex::new(None));
         let error_slot = first_error.clone();
         let this = self.clone();
-        // For each request that Raft has not answered yet, whether the leader needs no reply.
+        // The `omit_reply` flags of the requests that openraft has not answered yet, oldest first.
         let omit_flags = Arc::new(Mutex::new(VecDeque::new()));
         let omit_flags_in = omit_flags.clone();
         let checker = self.clone();
@@ -192,17 +205,14 @@ impl RaftInbound {
         Ok(replies.chain(trailing_error).boxed())
     }
 
-    /// A heartbeat, or any single append.
+    /// Handles a heartbeat, or any other single append.
     ///
-    /// openraft answers it behind every write that is outstanding. A heartbeat asks whether this
-    /// process still follows, and a busy disk is no answer to that: a few huge entries would cost a
-    /// leader its quorum while everybody hears it. So one that carries nothing is answered as soon as
-    /// Raft has taken it in. That promises nothing of the disk: `matched` is what the leader has
-    /// learned before from an append.
+    /// openraft replies to an append only after all outstanding log writes. A few huge entries could then cost the
+    /// leader its quorum although all followers can reach it. A request without entries is therefore acknowledged as
+    /// soon as openraft has processed it, if this node's vote and log match it (ADR 0003).
     ///
-    /// # Errors
-    ///
-    /// UNAVAILABLE if this node does not take part in Raft; INVALID_ARGUMENT for nonsense.
+    /// Such a reply promises nothing about the disk. Its `matched` only repeats a position that the leader has already
+    /// learned from an append.
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
         let raft = self.running_raft()?;
         let request = self.check_request(decode_append_request(request)?).await?;
@@ -211,13 +221,14 @@ impl RaftInbound {
         let last = request.entries.last().map(entry_id).or(previous);
         let append = raft.append_entries(request);
         let log_matches = raft.with_raft_state(move |state| {
-            // Handled behind the heartbeat itself. What has another answer gets it at once.
+            // openraft runs this after it has processed the heartbeat. If the vote or the log does not match, its own
+            // response is immediate.
             let has_entry = |previous: LogId| state.log_ids.get(previous.index) == Some(previous);
             *state.vote_ref() == vote && previous.is_none_or(has_entry)
         });
         let mut append = std::pin::pin!(append);
         let early_response = tokio::select! {
-            // Asked first, so that its message is the first in the queue.
+            // The append must be polled first, so that it precedes the state check in openraft's queue.
             biased;
             response = &mut append => Some(response),
             log_matches = log_matches, if is_empty => match log_matches.map_err(stopped_status)? {
@@ -242,22 +253,14 @@ impl RaftInbound {
         ))
     }
 
-    /// Asks for this node's vote.
-    ///
-    /// # Errors
-    ///
-    /// UNAVAILABLE if this node does not take part in Raft; INVALID_ARGUMENT for nonsense.
+    /// Handles a candidate's request for this node's vote.
     pub async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         let raft = self.running_raft()?;
         let response = raft.vote(decode_vote_request(request)?).await;
         Ok(self.encode_vote_reply(response.map_err(stopped_status)?))
     }
 
-    /// Asks whether this node would vote so.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::vote`].
+    /// Returns whether this node would grant the vote, without changing its term or vote.
     pub async fn pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         let raft = self.running_raft()?;
         let response = raft.pre_vote(decode_vote_request(request)?).await;
@@ -273,17 +276,14 @@ impl RaftInbound {
         }
     }
 
-    /// The leader hands over.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::vote`].
+    /// Handles the leader's announcement that it is transferring leadership to `request.to`.
     pub async fn transfer_leader(
         &self,
         request: pb::TransferRequest,
     ) -> Result<pb::TransferReply, Status> {
         let raft = self.running_raft()?;
-        // The leader may not know yet; openraft would stand for election whether it may or not.
+        // A diverged node must refuse here. The leader may not know of the divergence yet, and openraft campaigns on a
+        // transfer even if elections are disabled.
         if NodeId(request.to) == self.0.me && self.0.state_diverged.load(Ordering::Relaxed) {
             return Ok(pb::TransferReply {
                 error: Some("this node's state may be incorrect".to_owned()),
@@ -303,14 +303,14 @@ impl RaftInbound {
         })
     }
 
-    /// A snapshot in parts. The first reply says from where the sender is to send, the last one is
-    /// this node's vote: the snapshot is installed, or the sender leads no more. A transfer that
-    /// breaks is taken up again by the next one of the same snapshot.
+    /// Receives a snapshot as a manifest followed by chunks.
     ///
-    /// # Errors
+    /// The first reply gives the file and offset at which the sender must start, so that an interrupted transfer of the
+    /// same snapshot resumes. The last reply is this node's vote, which means that this node has the snapshot's entries
+    /// or that the sender is no longer the leader. A sender that is already known to be deposed gets only the vote.
     ///
-    /// UNAVAILABLE if this node does not take part in Raft or another snapshot is on its way;
-    /// in the stream DATA_LOSS if it arrived damaged, INVALID_ARGUMENT for nonsense.
+    /// Fails with UNAVAILABLE while another snapshot is being received. The stream ends with DATA_LOSS if the data is
+    /// corrupt, and with RESOURCE_EXHAUSTED if the snapshot does not fit on the disk.
     pub fn snapshot(
         &self,
         parts: impl Stream<Item = Result<pb::SnapshotPart, Status>> + Send + 'static,
@@ -341,8 +341,8 @@ fn decode_append_request(
         Status::invalid_argument(error.to_string())
     })?;
     let prev_log_id = log_id_from_pb(request.previous);
-    // openraft looks at this in debug builds only. With a gap, an old tail of this log would stay in
-    // the middle of the leader's entries and count as theirs.
+    // openraft checks for gaps only in debug builds. A gap could leave stale entries of this node's log between the
+    // leader's entries, where they would be treated as the leader's.
     let first_index = prev_log_id.map_or(0, |previous| previous.index.saturating_add(1));
     let indexes = entries.iter().map(|entry| entry.position().index);
     if let Some((found, expected)) = indexes
@@ -391,7 +391,7 @@ pub(crate) fn stopped_status(error: impl Into<StopReason>) -> Status {
     Status::unavailable(format!("raft has stopped: {}", error.into().0))
 }
 
-/// openraft wraps the same end of its life in several types.
+/// The text of an error that means that Raft has stopped. openraft has several types for this.
 pub(crate) struct StopReason(String);
 
 impl From<Fatal<TypeConfig>> for StopReason {
@@ -413,8 +413,8 @@ mod tests {
     use super::*;
     use crate::raft::LeaderId;
 
-    /// Found on paper: a leader that reads while its log is purged could send entries with a gap before
-    /// them. A follower with an old tail would have kept that tail in the gap and applied it.
+    /// A leader that reads its log during a purge could send entries with a gap before them. A follower with stale
+    /// entries in that gap would keep and apply them.
     #[test]
     fn entries_with_a_gap_are_refused() {
         let log_id = |index| LogId::new(LeaderId::new(1, NodeId(1)).to_committed(), index);

@@ -1,3 +1,5 @@
+//! Members, memberships and log positions, as types that are independent of openraft.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -5,25 +7,25 @@ use std::{
 
 use trellis_types::NodeId;
 
-/// A node of the cluster as the replicated membership knows it.
+/// A node of the Raft group, as recorded in the replicated membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Never used again once removed.
+    /// An ID is never reused after its node has been removed.
     pub id: NodeId,
-    /// Stable, like `trellis-0`; a replacement has the name of what it replaces.
+    /// A stable name such as `trellis-0`. A replacement node has the name of the node that it replaces.
     pub name: String,
-    /// host:port of the peer port. A DNS name stays a name and is resolved at each connect.
+    /// The `host:port` of the node's peer listener. A DNS name is stored unresolved.
     pub address: String,
 }
 
-/// Names one entry of the log. Greater is newer; equal is the same entry.
+/// Identifies a log entry. A greater position is more recent, and equal positions denote the same entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Position {
-    /// The term of the leader that proposed it.
+    /// The term of the leader that proposed the entry.
     pub term: u64,
-    /// That leader.
+    /// The leader that proposed the entry.
     pub leader: NodeId,
-    /// Its place: 0, 1, 2 … without holes.
+    /// The entry's index in the log. Indexes start at 0 and have no gaps.
     pub index: u64,
 }
 
@@ -33,34 +35,34 @@ impl fmt::Display for Position {
     }
 }
 
-/// Who takes part, as one entry of the log says.
+/// The voters and learners of a Raft group, as set by one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Which entry says so; `None` before there is one.
+    /// The entry that set this membership, or `None` if there is none yet.
     pub position: Option<Position>,
-    /// One set of voters, or two while it changes (joint): then a majority of each is needed.
+    /// One set of voters, or two during a joint membership change. A decision needs a majority of each set.
     pub voters: Vec<BTreeSet<NodeId>>,
-    /// Voters and learners.
+    /// All members, both voters and learners.
     pub members: BTreeMap<NodeId, Member>,
 }
 
 impl Membership {
-    /// Whether `node` votes, in any of the sets.
+    /// Returns whether `node` is in any set of voters.
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.voters.iter().any(|node_set| node_set.contains(&node))
     }
 
-    /// Whether a change is under way.
+    /// Returns whether a change of voters is in progress.
     pub fn is_joint(&self) -> bool {
         self.voters.len() > 1
     }
 
-    /// Everybody who votes, in any of the sets.
+    /// Returns the union of the sets of voters.
     pub fn all_voters(&self) -> BTreeSet<NodeId> {
         self.voters.iter().flatten().copied().collect()
     }
 
-    /// Whether `nodes` are a majority of every set. No set at all has no majority.
+    /// Returns whether `nodes` contain a majority of every set of voters. An empty membership has no majority.
     pub fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
         !self.voters.is_empty()
             && self

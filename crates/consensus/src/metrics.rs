@@ -1,37 +1,37 @@
+//! Raft's progress on this node, for status reports and health checks.
+
 use std::time::Duration;
 
 use trellis_types::NodeId;
 
 use crate::{Position, Role};
 
-/// How far Raft is. Indexes are `None` before the first entry.
+/// Raft's progress at one point in time. An index is `None` until there is such an entry.
 #[derive(Clone, Debug)]
 pub struct RaftMetrics {
-    /// The newest term that this node knows.
+    /// The highest term that this node has seen.
     pub term: u64,
-    /// What it is in it.
     pub role: Role,
-    /// The last entry in its log, durable or not.
+    /// The index of the last entry in this node's log, which may not be synced yet.
     pub last_log: Option<u64>,
-    /// The last entry that it knows to be committed.
+    /// The highest index that this node knows to be committed.
     pub committed: Option<u64>,
-    /// The last entry that it has applied.
+    /// The index of the last entry that this node has applied.
     pub applied: Option<u64>,
-    /// The last entry in its newest snapshot.
+    /// The last entry that this node's latest snapshot includes.
     pub snapshot: Option<Position>,
-    /// The last entry that is gone from its log.
+    /// The index of the last entry that was purged from this node's log.
     pub purged: Option<u64>,
-    /// While it leads: every other member.
+    /// The progress of the other members. It is empty unless this node is the leader.
     pub peers: Vec<PeerProgress>,
 }
 
-/// How far a leader knows a member to be.
+/// The leader's view of one member's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
-    /// Which.
     pub node: NodeId,
-    /// The last entry that surely lies on its disk as on the leader's.
+    /// The index up to which the member's synced log is known to match the leader's.
     pub matched: Option<u64>,
-    /// How long ago the newest message was sent that it has acknowledged.
+    /// The time since the leader sent the latest message that the member has acknowledged.
     pub ack_age: Option<Duration>,
 }

@@ -1,12 +1,14 @@
+//! The callbacks through which a node learns the results of applied entries.
+
 use trellis_queue::{Machine, Outcome};
 use trellis_types::Timestamp;
 
 use crate::{Membership, Position};
 
-/// Hears, in order, what this node applies. Called by the apply task: nothing here may block.
+/// Receives the results of applied entries, in log order. The apply task calls these methods, so they must not block.
 pub trait ApplyObserver: Send + 'static {
-    /// One entry of commands is applied; `machine` is exactly at that entry. `outcome.changes` has
-    /// been handed to the state store and is empty.
+    /// Called after an entry with commands has been applied. `machine` is at exactly that entry. `outcome.changes` is
+    /// empty, because the changes have been passed to the state store.
     fn on_applied(
         &mut self,
         position: Position,
@@ -15,18 +17,20 @@ pub trait ApplyObserver: Send + 'static {
         machine: &Machine,
     );
 
-    /// A membership entry is applied, or the membership came with a snapshot.
+    /// Called after a membership entry has been applied, and after each [`Self::on_state_replaced`].
     fn on_membership(&mut self, membership: &Membership);
 
-    /// A snapshot replaced the state: what happened in between is unknowable. Called before
-    /// anything else once when the state is loaded, with `position` `None` if it is still empty.
+    /// Called after a snapshot has replaced the state. The outcomes of the entries that it covers are not reported.
+    ///
+    /// This is also the first call at startup, with the loaded state. `position` is `None` if that state is empty.
     fn on_state_replaced(&mut self, machine: &Machine, position: Option<Position>);
 
-    /// No further entry is at hand: now answer the sockets.
+    /// Called at the end of a round, a run of entries that were applied without waiting. The observer should now send
+    /// the replies that it has collected (ADR 0002).
     fn on_round_end(&mut self);
 }
 
-/// Hears nothing.
+/// An observer that ignores all events.
 impl ApplyObserver for () {
     fn on_applied(&mut self, _: Position, _: Timestamp, _: Outcome, _: &Machine) {}
     fn on_membership(&mut self, _: &Membership) {}

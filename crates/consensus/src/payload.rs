@@ -1,24 +1,26 @@
+//! The content of a log entry that carries commands.
+
 use std::fmt;
 
 use bytes::Bytes;
 use trellis_types::Timestamp;
 
-/// What a leader proposes as one entry. Cloning it copies no bytes; nothing looks into the batches
-/// before apply.
+/// What the leader proposes as one log entry. Clones share the encoded bytes, and this crate does not decode the
+/// batches until it applies them.
 #[derive(Clone, Default, PartialEq)]
 pub struct Payload {
-    /// Cluster time.
+    /// The entry's cluster time, which the leader assigns.
     pub timestamp: Timestamp,
-    /// Batches in the order the leader took them, each as
-    /// [`check_batch`](trellis_rpc::queue::check_batch) has passed it.
+    /// The encoded batches of client commands, in the order in which the leader accepted them. The leader has validated
+    /// each with [`check_batch`](trellis_rpc::codec::check_batch).
     pub batches: Vec<Bytes>,
-    /// The leader's own commands, each as [`encode_leader`](trellis_rpc::queue::encode_leader) made
-    /// it. They are carried out before the batches.
+    /// The leader's own commands, encoded by [`encode_leader_command`](trellis_rpc::codec::encode_leader_command). They
+    /// are applied before the batches.
     pub leader_commands: Vec<Bytes>,
 }
 
 impl Payload {
-    /// Bytes of all batches and commands.
+    /// Returns the total size of the batches and leader commands.
     pub fn bytes(&self) -> usize {
         self.batches
             .iter()
@@ -44,7 +46,7 @@ impl fmt::Display for Payload {
     }
 }
 
-/// Short: entries show up in traces.
+/// Omits the content, because entries appear in traces.
 impl fmt::Debug for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

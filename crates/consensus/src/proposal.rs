@@ -1,3 +1,5 @@
+//! The future for the result of a proposal.
+
 use std::{
     future::Future,
     pin::Pin,
@@ -9,8 +11,8 @@ use tokio::sync::oneshot;
 
 use crate::{ProposeError, raft::TypeConfig};
 
-/// The fate of one proposal: the index at which this node has applied it. A proposal whose answer
-/// was dropped has an unknown fate.
+/// Resolves to the index of a proposed entry once this node has applied it. If openraft drops the responder, the result
+/// is [`ProposeError::OutcomeUnknown`].
 #[derive(Debug)]
 pub struct Proposal(oneshot::Receiver<ClientWriteResult<TypeConfig>>);
 
@@ -28,7 +30,7 @@ impl Future for Proposal {
             .poll(context)
             .map(|result| match result {
                 Ok(Ok(response)) => Ok(response.log_id.index),
-                // Refused before it was appended.
+                // openraft rejected the proposal before appending it.
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                     Err(ProposeError::NotLeader {
                         leader: forward.leader_id,

@@ -1,3 +1,11 @@
+//! Lets concurrent reads share one confirmation of leadership.
+//!
+//! To provide a read index, the leader must confirm its leadership with a majority. One such confirmation is a *round*.
+//! At most one round runs at a time, and all reads that arrive during it share the next one.
+//!
+//! A read never joins a round that has already started, because the confirmation must begin after the read did (design
+//! 8.1).
+
 use std::{future::Future, sync::Arc};
 
 use parking_lot::Mutex;
@@ -7,22 +15,22 @@ use crate::ReadError;
 
 type ReadIndexResult = Result<u64, ReadError>;
 
-/// Lets all reads of the moment share one question to the majority. A read joins only a round that
-/// has not started: the leadership must be confirmed after the read was asked for.
+/// Combines requests for a read index into rounds. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct ReadIndexBatcher(Arc<Mutex<RoundState>>);
 
 #[derive(Default)]
 struct RoundState {
-    /// Whether a round is under way.
+    /// Whether the task that runs the rounds exists.
     running: bool,
-    /// Who waits for the next one.
+    /// The callers that wait for the next round.
     waiters: Vec<oneshot::Sender<ReadIndexResult>>,
 }
 
 impl ReadIndexBatcher {
-    /// The answer of the next round; `ask` starts one. A task of its own drives the rounds, so that
-    /// a caller that goes away does no harm to others.
+    /// Returns the result of the next round, which `run_round` performs.
+    ///
+    /// The rounds run in a separate task, so that cancelling one caller does not affect the others.
     pub(crate) async fn join<F>(
         &self,
         run_round: impl Fn() -> F + Send + 'static,

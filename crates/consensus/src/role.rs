@@ -1,39 +1,38 @@
+//! A node's role in Raft.
+
 use trellis_types::NodeId;
 
-/// What a node is in Raft at the moment.
+/// A node's current role in its Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It leads. Whether a majority still acknowledges it, only
-    /// [`Consensus::quorum_ack_age`](crate::Consensus::quorum_ack_age) tells.
-    Leader {
-        /// Its term.
-        term: u64,
-    },
-    /// It votes.
+    /// The node considers itself the leader. [`Consensus::quorum_ack_age`](crate::Consensus::quorum_ack_age) shows
+    /// whether a majority still acknowledges it.
+    Leader { term: u64 },
+    /// The node is a voter that is neither leading nor campaigning.
     Follower {
-        /// The newest term that it knows.
+        /// The highest term that the node has seen.
         term: u64,
-        /// Who leads in it, as far as it knows.
+        /// The leader of that term, if the node knows it.
         leader: Option<NodeId>,
     },
-    /// It stands for election.
+    /// The node is campaigning for leadership.
     Candidate {
-        /// The term that it wants to lead.
+        /// The term that the node is campaigning for.
         term: u64,
     },
-    /// It gets the log but has no vote.
+    /// The node receives the log but is not a voter.
     Learner {
-        /// The newest term that it knows.
+        /// The highest term that the node has seen.
         term: u64,
-        /// Who leads in it, as far as it knows.
+        /// The leader of that term, if the node knows it.
         leader: Option<NodeId>,
     },
-    /// Raft does not run (yet, or any more).
+    /// Raft has not started yet, or has stopped.
     Stopped,
 }
 
 impl Role {
-    /// The term, if it leads.
+    /// Returns the term if this node is the leader.
     pub fn leader_term(self) -> Option<u64> {
         match self {
             Self::Leader { term } => Some(term),
@@ -41,7 +40,7 @@ impl Role {
         }
     }
 
-    /// Whom it follows, if it knows a leader that is another one.
+    /// Returns the leader if this node is a follower or learner and knows it.
     pub fn followed_leader(self) -> Option<NodeId> {
         match self {
             Self::Follower { leader, .. } | Self::Learner { leader, .. } => leader,

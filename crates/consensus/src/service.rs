@@ -1,3 +1,5 @@
+//! The gRPC service for Raft messages.
+
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 use trellis_rpc::{
@@ -9,7 +11,7 @@ use crate::RaftInbound;
 
 type GrpcResult<T> = Result<Response<T>, Status>;
 
-/// [`Front`] as a gRPC service.
+/// Exposes a [`RaftInbound`] as a gRPC service.
 #[derive(Clone)]
 pub struct RaftService(RaftInbound);
 

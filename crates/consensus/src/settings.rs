@@ -1,29 +1,31 @@
+//! Raft's timing settings, and their translation into openraft's configuration.
+
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-/// Timings of Raft. The defaults are meant for one site; they were chosen against flapping on a
-/// loaded machine with two cores (design 14).
+/// Raft's timeouts and rates. The defaults suit a cluster within one site, and avoid spurious elections on a loaded
+/// machine with two cores (design 14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsensusSettings {
-    /// A leader shows itself so often.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// A follower that hears no leader stands for election not before this.
+    /// The lower bound of the random election timeout, after which a follower without a leader campaigns.
     pub election_min: Duration,
-    /// … and at the latest after this, which is also a leader's lease: nobody grants a vote to
-    /// another within it.
+    /// The upper bound of the election timeout. It is also the leader lease: for this long after a message from the
+    /// leader, a follower refuses to vote for another node.
     pub election_max: Duration,
-    /// A follower that does not answer an append for this long has lost the stream.
+    /// The leader abandons a replication stream if a reply is missing for between one and two times this duration.
     pub append_timeout: Duration,
-    /// A snapshot of which no part moves for this long has failed.
+    /// A snapshot transfer fails if it makes no progress for this long.
     pub snapshot_stall_timeout: Duration,
-    /// A follower that has got all parts of a snapshot may sync and load it for this long.
+    /// How long the leader waits for a follower to sync and load a snapshot after the last chunk.
     pub snapshot_install_timeout: Duration,
-    /// Bytes a second that one snapshot is sent with at most, so that it starves nobody.
+    /// The maximum rate of one snapshot transfer, so that it does not starve other traffic.
     pub snapshot_bytes_per_second: u64,
-    /// A read index takes at most this long.
+    /// The time limit for one round of confirming a read index with a majority.
     pub read_timeout: Duration,
-    /// A change of the membership whose fate is not known after this long counts as unknown.
+    /// The time limit for a membership change, after which its outcome is reported as unknown.
     pub change_timeout: Duration,
 }
 
@@ -43,28 +45,23 @@ impl Default for ConsensusSettings {
     }
 }
 
-/// Entries in one append: what follows at once travels together; bytes are bounded by the log's
-/// reader.
+/// The maximum number of entries in one append request. The log reader limits their total size.
 const APPEND_ENTRIES_MAX: u64 = 4096;
-/// Entries that are purged in one go.
+/// The batch size for openraft's automatic purges. It does not restrict `Consensus::purge`.
 const PURGE_BATCH: u64 = 1024;
 
-/// openraft's tick is so many times slower than it would choose by the heartbeat: 60 ms instead of
-/// 20 ms, beside election time-outs of half a second and more.
+/// Slows openraft's internal tick by this factor. With the default settings it runs every 60 ms instead of every 20 ms,
+/// which is precise enough for election timeouts of 500 ms or more.
 const TICK_SLOWDOWN_FACTOR: u64 = 3;
 
 impl ConsensusSettings {
-    /// As openraft has them.
-    ///
-    /// # Errors
-    ///
-    /// A sentence, if the timings contradict each other.
+    /// Returns the openraft configuration, or an error message if the timings contradict each other.
     pub(crate) fn to_raft(self) -> Result<Config, String> {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let (heartbeat, election_max) = (ms(self.heartbeat), ms(self.election_max));
-        // Heartbeats are sent by `watchers::show_leader`. What is left for openraft's own interval is
-        // to pace its tick (a fifth of it), which an idle node wakes up for: it looks at nothing but
-        // whether to stand for election.
+        // `watchers::send_heartbeats` sends the heartbeats, so openraft's heartbeat interval only paces its tick, which
+        // runs five times per interval. The tick only checks the election timeout, and a slower one wakes an idle node
+        // less often.
         let slowed_interval = heartbeat
             .saturating_mul(TICK_SLOWDOWN_FACTOR)
             .min(ms(self.election_min) * 3 / 5);
@@ -76,20 +73,20 @@ impl ConsensusSettings {
             election_timeout_max: election_max,
             install_snapshot_timeout: ms(self.snapshot_install_timeout),
             max_payload_entries: APPEND_ENTRIES_MAX,
-            // Snapshots and purges go by bytes, and the store knows them.
+            // The node triggers snapshots and purges itself, based on sizes that only the store knows.
             snapshot_policy: SnapshotPolicy::Never,
             replication_lag_threshold: u64::MAX,
             max_in_snapshot_log_to_keep: u64::MAX,
             purge_batch_size: PURGE_BATCH,
-            // Followers sync while the leader does, instead of after it.
+            // Followers sync an entry in parallel with the leader, instead of after it.
             broadcast_submitted_on_append: Some(true),
             enable_pre_vote: Some(true),
-            // A restarted leader stands for election like any other.
+            // A restarted leader must win an election like any other node.
             enable_leader_restore: Some(false),
-            // A leader whose words arrive but who hears nobody falls silent, so that others can
-            // elect (asymmetric cuts).
+            // In an asymmetric partition, a leader may be able to send but not to receive. It must pause its
+            // heartbeats, so that the others can elect a new leader.
             quorum_loss_probe_interval: Some(election_max.saturating_mul(3)),
-            // A follower that is back gets its entries within a heartbeat or two.
+            // The backoff is short, so that a follower that becomes reachable again soon receives its entries.
             backoff: "50ms 100ms 200ms ...500ms".into(),
             ..Config::default()
         };

@@ -1,3 +1,17 @@
+//! Downloads a snapshot from the leader and installs it.
+//!
+//! The leader sends a manifest that lists the snapshot's files. This node replies with the file and offset at which to
+//! start, and the leader then streams chunks. A separate task verifies each chunk's position and checksum and writes it
+//! to the state store. When all files are complete, openraft installs the snapshot, and this node replies with its
+//! vote.
+//!
+//! Invariants:
+//! - At most one download runs at a time. It holds the lock on [`DownloadState`] until the installation has finished.
+//! - An interrupted download is kept, and resumes if the next manifest describes the same snapshot. A download with
+//!   corrupt data is discarded.
+//! - This node confirms a snapshot to the current leader only when the entries that the snapshot covers are on this
+//!   node's disk, either as the snapshot or in the log.
+
 use std::{
     io,
     sync::{
@@ -28,7 +42,7 @@ use crate::{
     },
 };
 
-/// Chunks that wait for the disk.
+/// The number of received chunks that may wait to be written.
 const QUEUED_CHUNKS_MAX: usize = 4;
 
 type PartStream = BoxStream<'static, Result<pb::SnapshotPart, Status>>;
@@ -36,25 +50,26 @@ type RaftHandle = Raft<TypeConfig, StateMachine>;
 type RaftSnapshotMeta =
     SnapshotMeta<crate::raft::LeaderId, trellis_types::NodeId, crate::raft::MemberInfo>;
 
-/// What a transfer had brought when it broke.
+/// An incomplete snapshot, with the position at which its download continues.
 pub(crate) struct PartialSnapshot {
     manifest: Manifest,
     receiver: Box<dyn SnapshotReceiver>,
     cursor: WriteCursor,
 }
 
-/// What earlier transfers have left; holding it is the right to receive.
+/// Holding this lock is the permission to download a snapshot.
 type DownloadGuard = OwnedMutexGuard<DownloadState>;
 
-/// See [`Slot`].
+/// The state that is kept from one snapshot download to the next.
 #[derive(Default)]
 pub(crate) struct DownloadState {
+    /// The progress of the last download, if it was interrupted.
     partial: Option<PartialSnapshot>,
-    /// Why the last one had no room, as it was last logged.
+    /// The result of the last free-space check. A refusal is logged only if this holds no error yet.
     space_error: SharedSpaceError,
 }
 
-/// Why the last snapshot that came was not taken in for want of room; `None` if it was.
+/// The reason why the most recently offered snapshot does not fit on the disk, or `None` if it fits.
 pub(crate) type SharedSpaceError = Arc<parking_lot::Mutex<Option<String>>>;
 
 impl DownloadState {
@@ -63,25 +78,25 @@ impl DownloadState {
     }
 }
 
-/// What tells one snapshot from another.
+/// Identifies a snapshot. A download resumes only if the new manifest is equal to the old one.
 #[derive(PartialEq)]
 struct Manifest {
     position: Position,
     files: Vec<pb::SnapshotFile>,
 }
 
-/// How far the files are written.
+/// The file, as an index into the manifest, and the offset at which the next chunk must start.
 #[derive(Clone, Copy, Default)]
 struct WriteCursor {
     file: usize,
     offset: u64,
-    /// Whether the receiver knows of the file.
+    /// Whether [`SnapshotReceiver::begin_file`] has been called for this file.
     file_opened: bool,
 }
 
-/// Takes in one snapshot: manifest, chunks, installation. See [`Front::snapshot`].
+/// Downloads and installs one snapshot, and returns the stream of replies. See [`RaftInbound::snapshot`].
 ///
-/// [`Front::snapshot`]: crate::Front::snapshot
+/// [`RaftInbound::snapshot`]: crate::RaftInbound::snapshot
 pub(crate) fn receive(
     commit_guard: CommitGuard,
     applied: Arc<AppliedState>,
@@ -105,6 +120,7 @@ pub(crate) fn receive(
     .boxed()
 }
 
+/// The two phases of a download. Each produces one reply.
 enum DownloadStep {
     Start {
         commit_guard: CommitGuard,
@@ -116,7 +132,7 @@ enum DownloadStep {
     Receive(Box<SnapshotDownload>),
 }
 
-/// A transfer under way.
+/// A download whose manifest has been accepted.
 struct SnapshotDownload {
     raft: RaftHandle,
     applied: Arc<AppliedState>,
@@ -125,6 +141,7 @@ struct SnapshotDownload {
     parts: PartStream,
     stall_timeout: Duration,
     chunks: mpsc::Sender<pb::SnapshotChunk>,
+    /// The task that runs [`write_chunks`].
     writer: JoinHandle<io::Result<(Box<dyn SnapshotReceiver>, DownloadGuard)>>,
 }
 
@@ -143,6 +160,8 @@ impl DownloadStep {
     }
 }
 
+/// Reads and checks the manifest, and starts the writer task. Returns the first reply, and the next step if there is
+/// one.
 async fn start_download(
     commit_guard: CommitGuard,
     applied: Arc<AppliedState>,
@@ -157,7 +176,8 @@ async fn start_download(
     };
     let (raft, store) = (commit_guard.raft.clone(), commit_guard.store.clone());
     let vote = vote_from_pb(manifest.vote.ok_or_else(|| missing_field("vote"))?);
-    // Spares a former leader and this disk the whole transfer; openraft looks again at its end.
+    // Rejecting a deposed leader now saves the whole transfer. openraft checks the vote again before it installs the
+    // snapshot.
     let local_vote = raft.server_metrics().borrow_watched().vote;
     if vote < local_vote {
         return Ok((Reply::Vote(vote_to_pb(local_vote)), None));
@@ -190,7 +210,7 @@ async fn start_download(
             let previous_error =
                 std::mem::replace(&mut *download_guard.space_error.lock(), reason.clone());
             if let Some(reason) = reason {
-                // The leader tries twice a second.
+                // Log only the first refusal, because the leader retries about twice a second.
                 if previous_error.is_none() {
                     tracing::warn!(
                         why = reason,
@@ -234,12 +254,13 @@ async fn start_download(
 }
 
 impl SnapshotDownload {
+    /// Passes the chunks to the writer task, installs the snapshot, and returns this node's vote.
     async fn run(mut self) -> Result<pb::Vote, Status> {
         let mut stream_error = None;
         loop {
             match next_part(&mut self.parts, self.stall_timeout).await {
                 Ok(Some(Part::Chunk(chunk))) => {
-                    // A writer that is gone has the reason.
+                    // The send fails if the writer has exited. Its result, below, gives the reason.
                     if self.chunks.send(chunk).await.is_err() {
                         break;
                     }
@@ -261,7 +282,8 @@ impl SnapshotDownload {
             .unwrap_or_else(|error| Err(io::Error::other(error)));
         let (receiver, _download_guard) = match (written, stream_error) {
             (Ok(written), _) => written,
-            // The writer has kept what it got.
+            // The stream's error is the cause. The writer only noticed that the chunks ended early, and has saved its
+            // progress.
             (Err(error), Some(stream_error)) if error.kind() == io::ErrorKind::InvalidData => {
                 return Err(stream_error);
             }
@@ -286,6 +308,8 @@ impl SnapshotDownload {
         };
         let response = self.raft.install_full_snapshot(self.vote, snapshot).await;
         let response = response.map_err(stopped_status)?;
+        // openraft skips the installation if this node has already committed the snapshot's entries, which may not be
+        // synced yet.
         if !installed.load(Ordering::Acquire) && response.vote <= self.vote {
             wait_until_flushed(&self.raft, last_index, self.stall_timeout).await?;
         }
@@ -293,13 +317,14 @@ impl SnapshotDownload {
     }
 }
 
-/// Waits until this node's log is on its disk up to `index`, which it has committed.
+/// Waits until this node's log is synced up to the committed entry `index`.
 ///
-/// The leader takes the answer to a snapshot for "all that on disk". A follower whose disk hangs has
-/// committed what it was sent, has none of it there yet, and needs no snapshot of it.
+/// The leader takes the reply to a snapshot as proof that its entries are on disk. A follower with a stalled disk may
+/// know that they are committed, and so skip the snapshot, without having synced any of them.
 async fn wait_until_flushed(raft: &RaftHandle, index: u64, limit: Duration) -> Result<(), Status> {
     let mut progress = raft.watch_log_progress();
-    // Nothing was written since the start: then all of the log is on disk.
+    // openraft reports no entry if it has written nothing since startup, or if its last write was a vote. The whole log
+    // is then on disk.
     let flushed = progress.wait_until(|point| {
         let last = point.as_ref().and_then(|point| point.last_log_id);
         last.is_none_or(|last| last.index >= index)
@@ -322,8 +347,8 @@ async fn next_part(
     Ok(part.transpose()?.and_then(|part| part.part))
 }
 
-/// Writes the chunks where blocking is allowed. If they end too early what has come is kept for the
-/// next try; what came damaged is not.
+/// Verifies the chunks and writes them on a blocking thread. If they end early, the progress is saved for the next
+/// download. After any other error it is discarded.
 async fn write_chunks(
     partial: PartialSnapshot,
     mut chunks: mpsc::Receiver<pb::SnapshotChunk>,
@@ -386,8 +411,8 @@ fn invalid_data(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// Bad data is the sender's fault, and a disk that has become full is full; every other error is a
-/// failed disk.
+/// Converts an error from storing a snapshot into a status. Invalid data and a full disk only fail the transfer. Any
+/// other error is a disk failure, which stops the process.
 fn storage_error_status(error: io::Error) -> Status {
     if error.kind() == io::ErrorKind::InvalidData {
         tracing::warn!(%error, "snapshot rejected");

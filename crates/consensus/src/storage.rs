@@ -1,4 +1,11 @@
-//! What consensus asks of the state's place on disk.
+//! The interfaces through which consensus stores the state machine's state, job bodies and snapshots.
+//!
+//! The state machine is in memory. After each entry, consensus passes the changes to a [`StateStore`], which collects
+//! them into *windows* and writes each window atomically in the background. A window is written only once the local log
+//! is synced up to its last entry, so the stored state is never ahead of the log. At startup, the node loads the stored
+//! state and replays the log from its position.
+//!
+//! Job bodies are not part of the state machine. They are read from the [`BodyStore`]. See design 10.
 
 use std::{any::Any, fmt, io, sync::Arc};
 
@@ -9,35 +16,29 @@ use trellis_types::JobId;
 
 use crate::{HistorySource, Membership, Position};
 
-/// What a store holds of the state.
+/// The state that a [`StateStore`] has loaded from disk or from a snapshot.
 #[derive(Debug, Default)]
 pub struct LoadedState {
-    /// The machine.
     pub machine: Machine,
-    /// The last entry in it; `None` if it is empty.
+    /// The last entry that `machine` includes, or `None` if the state is empty.
     pub applied: Option<Position>,
-    /// The last membership in it.
+    /// The latest applied membership.
     pub membership: Membership,
 }
 
-/// Where the state is mirrored, behind apply. An error of any of these is a failed disk: the
-/// process stops ([`fail_stop`](crate::fail_stop)).
+/// The durable copy of the state machine, which is written asynchronously after `apply`.
 ///
-/// Source: design 10.
+/// Once the state is loaded, consensus treats an error as a disk failure and calls [`fail_stop`](crate::fail_stop). The
+/// exceptions are invalid data and a full disk while a snapshot is being received.
 pub trait StateStore: Send + Sync + 'static {
-    /// What is there: at start, and again after [`Self::install`].
-    ///
-    /// # Errors
-    ///
-    /// The disk fails or holds what is no state.
+    /// Loads the stored state at startup. Fails if the disk fails or the data is invalid.
     fn load(&self) -> io::Result<LoadedState>;
 
-    /// After every entry, in order: `changes` have happened, `machine` is at `applied`. Quick: marks
-    /// keys as dirty and keeps the bodies. `membership` comes with membership entries only.
+    /// Records the `changes` of the entry at `applied`. Consensus calls this after every entry, in order, with
+    /// `machine` at that entry. `membership` is set only for membership entries.
     ///
-    /// # Errors
-    ///
-    /// An earlier write in the background failed.
+    /// This must be fast: it only marks keys as dirty and keeps the new bodies. It fails if an earlier background write
+    /// has failed.
     fn record(
         &self,
         applied: Position,
@@ -46,91 +47,79 @@ pub trait StateStore: Send + Sync + 'static {
         changes: Vec<Change>,
     ) -> io::Result<()>;
 
-    /// Whether another entry may be recorded at once: two full windows are the bound.
+    /// Returns whether another entry may be recorded now. This is false while too many windows are waiting to be
+    /// written (design 10.9).
     fn has_capacity(&self) -> bool;
 
-    /// Waits for [`Self::has_room`].
-    ///
-    /// # Errors
-    ///
-    /// The write that would make room failed.
+    /// Waits until [`Self::has_capacity`] is true. Fails if a background write has failed.
     fn wait_for_capacity(&self) -> BoxFuture<'_, io::Result<()>>;
 
-    /// Where bodies are read.
     fn bodies(&self) -> Arc<dyn BodyStore>;
 
-    /// Freezes the state as it is now, between two entries. The future writes it down and makes it
-    /// the current snapshot; it runs beside apply. Position and membership of the snapshot are read
-    /// from what was written (design 10.4). If [`Self::install`] overtakes it the result is thrown
-    /// away with its files, and the future yields the current snapshot instead.
+    /// Freezes the state at the current entry. The returned future writes the snapshot and makes it the current one,
+    /// concurrently with `apply`. The snapshot's position and membership are read from the written data (design 10.4).
     ///
-    /// # Errors
-    ///
-    /// The disk fails.
+    /// If [`Self::install`] replaces the state in the meantime, the future discards its files and returns the current
+    /// snapshot instead.
     fn begin_snapshot(
         &self,
         machine: &Machine,
     ) -> io::Result<BoxFuture<'static, io::Result<Arc<dyn Snapshot>>>>;
 
-    /// The newest durable snapshot.
-    ///
-    /// # Errors
-    ///
-    /// The disk fails.
+    /// Returns the latest durable snapshot.
     fn current_snapshot(&self) -> io::Result<Option<Arc<dyn Snapshot>>>;
 
-    /// Why a snapshot of so many bytes has no room beside the present state; `None` if it has.
+    /// Returns the reason why a snapshot of the given size does not fit on the disk in addition to the current state,
+    /// or `None` if it fits.
     fn snapshot_space_error(&self, _bytes: u64) -> Option<String> {
         None
     }
 
-    /// A place for a snapshot that is on its way. Dropped unfinished, its files go.
-    ///
-    /// # Errors
-    ///
-    /// The disk fails.
+    /// Creates the destination for an incoming snapshot. Dropping it before it is finished deletes its files.
     fn receive_snapshot(&self) -> io::Result<Box<dyn SnapshotReceiver>>;
 
-    /// Replaces the state by a finished snapshot (design 10.5): stops the old generation's writer,
-    /// drops its dirty rows, and is done only when the new generation and the pointer to it are
-    /// durable. `received` is what [`Self::receive_snapshot`] of the same store gave; its position
-    /// must be `expected`. It is then also the current snapshot.
+    /// Replaces the state with a received snapshot, which also becomes the current snapshot (design 10.5). This stops
+    /// the old state's writer and discards its unwritten changes. It completes only when the new state and the pointer
+    /// to it are durable.
     ///
-    /// # Errors
-    ///
-    /// The disk fails, or the files do not hold what they should.
+    /// `received` must be a finished receiver from this store's [`Self::receive_snapshot`]. Fails if the disk fails,
+    /// the files are invalid, or their position is not `expected`.
     fn install(
         &self,
         received: Box<dyn SnapshotReceiver>,
         expected: Position,
     ) -> BoxFuture<'_, io::Result<LoadedState>>;
 
-    /// The local log is durable up to and including `index`; design 10.2: no window beyond it is
-    /// written. Called often, from any thread.
+    /// Reports that the local log is synced up to and including `index`. The store must not write a window beyond that
+    /// index (design 10.2). This is called often, from any thread.
     fn log_flushed(&self, index: u64);
 
-    /// The leader lacks entries that this node knows to be committed. A durable store quarantines the node, so that
-    /// an operator can recover them.
+    /// Called when the leader lacks entries that this node knows to be committed. A durable store quarantines the node,
+    /// so that an operator can recover them.
     fn on_lost_commits(&self, reason: &str) {
         tracing::error!(why = reason, "refusing the leader's entries");
     }
 }
 
-/// Reads what only the store has: the bodies of jobs, and message history.
+/// Reads the data that the state machine does not keep in memory: job bodies and message history.
 pub trait BodyStore: Send + Sync {
-    /// The body of `job`, `bytes` long, is owed to a connection. Quick, reads nothing. The job
-    /// exists, or existed when the answer that owes it was made in the apply that is going on.
+    /// Keeps the body of `job`, which is `bytes` long, readable until a reply has been sent. This is fast and does not
+    /// read the disk.
+    ///
+    /// The job must exist, or must have existed when the entry that is being applied produced the reply.
     fn pin_body(&self, job: JobId, bytes: u32) -> PinnedBody;
 
-    /// The history up to the last entry of `machine`. Quick. To be called between two entries
-    /// ([`Consensus::between_entries`](crate::Consensus::between_entries)).
+    /// Returns a view of the message history up to the last entry of `machine`. This is fast. It must be called from
+    /// [`Consensus::between_entries`](crate::Consensus::between_entries).
     fn history(&self, machine: &Machine) -> Box<dyn HistorySource>;
 }
 
-/// A body that is owed to a connection. While it lives the body can be read, even if the job is
-/// deleted meanwhile (design 10.6).
+/// A job's body that is waiting to be sent to a client. The body stays readable while this value exists, even if the
+/// job is deleted (design 10.6).
 pub struct PinnedBody {
+    /// The stored length, including the trailer.
     bytes: u32,
+    /// The length of the trailer, metadata that is stored after the body and not delivered with it (design 16.8).
     trailer_bytes: u32,
     body: PinnedContent,
 }
@@ -140,26 +129,24 @@ enum PinnedContent {
     Stored(Box<dyn BodySource>),
 }
 
-/// A body that a store keeps readable.
+/// A store's handle to a body that it keeps readable.
 pub trait BodySource: Send + Sync {
-    /// The body, if it is in memory.
+    /// Returns the body if it is available without reading the disk.
     fn in_memory(&self) -> Option<Bytes>;
 
-    /// Whether the body is in memory because of this; stays as it is until [`Self::read`].
+    /// Returns whether this handle itself keeps the body in memory, rather than finding it in a cache. Only
+    /// [`Self::read`] changes the result.
     fn holds_memory(&self) -> bool {
         self.in_memory().is_some()
     }
 
-    /// The body, from disk if need be: may block.
-    ///
-    /// # Errors
-    ///
-    /// The disk fails or the body is not what was put.
+    /// Returns the body, from disk if necessary, so this may block. Fails if the disk fails or the body is missing or
+    /// corrupt.
     fn read(&self) -> io::Result<Bytes>;
 }
 
 impl PinnedBody {
-    /// A body that is at hand.
+    /// Wraps a body that is already in memory.
     pub fn from_bytes(body: Bytes) -> Self {
         Self {
             bytes: u32::try_from(body.len()).unwrap_or(u32::MAX),
@@ -168,7 +155,7 @@ impl PinnedBody {
         }
     }
 
-    /// A body of `bytes` bytes that a store keeps.
+    /// Wraps a body of `bytes` bytes that a store keeps readable.
     pub fn from_source(bytes: u32, body: impl BodySource + 'static) -> Self {
         Self {
             bytes,
@@ -177,7 +164,7 @@ impl PinnedBody {
         }
     }
 
-    /// Omits the last `trailer_bytes` of the stored body from its length and content. 0 includes them again.
+    /// Omits the last `trailer_bytes` of the stored body from its length and content. Passing 0 includes them again.
     #[must_use]
     pub fn without_trailer(self, trailer_bytes: u32) -> Self {
         Self {
@@ -186,12 +173,12 @@ impl PinnedBody {
         }
     }
 
-    /// Its length, known without reading it.
+    /// Returns the body's length without the trailer. This does not read the body.
     pub fn bytes(&self) -> u32 {
         self.bytes.saturating_sub(self.trailer_bytes)
     }
 
-    /// The memory that reading it takes, which includes the trailer.
+    /// Returns the length including the trailer, which is the memory needed to read the body.
     pub fn stored_bytes(&self) -> u32 {
         self.bytes
     }
@@ -201,7 +188,7 @@ impl PinnedBody {
         stored
     }
 
-    /// The body, if it is in memory.
+    /// Returns the body if it is available without reading the disk.
     pub fn in_memory(&self) -> Option<Bytes> {
         match &self.body {
             PinnedContent::Inline(body) => Some(body.clone()),
@@ -210,7 +197,7 @@ impl PinnedBody {
         .map(|stored| self.strip_trailer(stored))
     }
 
-    /// Whether the body is in memory because of this.
+    /// Returns whether this value itself keeps the body in memory, rather than finding it in a cache.
     pub fn holds_memory(&self) -> bool {
         match &self.body {
             PinnedContent::Inline(_) => true,
@@ -218,11 +205,8 @@ impl PinnedBody {
         }
     }
 
-    /// The body, from disk if need be: may block, so not on an async task.
-    ///
-    /// # Errors
-    ///
-    /// The disk fails or the body is not what was put.
+    /// Returns the body, from disk if necessary. This may block, so it must not run on an async task. Fails if the disk
+    /// fails or the body is missing or corrupt.
     pub fn read(&self) -> io::Result<Bytes> {
         match &self.body {
             PinnedContent::Inline(body) => Ok(body.clone()),
@@ -238,57 +222,43 @@ impl fmt::Debug for PinnedBody {
     }
 }
 
-/// One file of a snapshot.
+/// The name, length and checksum of one file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Its name, without any folder.
+    /// The file name, without a directory.
     pub name: String,
-    /// Its length in bytes.
+    /// The length in bytes.
     pub len: u64,
-    /// CRC-32C of its content.
+    /// The CRC-32C of the whole file.
     pub crc32c: u32,
 }
 
-/// A durable snapshot. While it lives its files stay, even when a newer one has taken its place.
+/// A durable snapshot. Its files are kept while this value exists, even if a newer snapshot has replaced it.
 pub trait Snapshot: Send + Sync {
-    /// The last entry in it.
+    /// Returns the last entry that the snapshot includes.
     fn position(&self) -> Position;
 
-    /// The last membership in it.
+    /// Returns the membership as of the snapshot's last entry.
     fn membership(&self) -> Membership;
 
-    /// Its files, in the order in which they are to be sent.
+    /// Returns the snapshot's files in the order in which they must be sent.
     fn files(&self) -> Vec<SnapshotFile>;
 
-    /// `len` bytes of file `name` from `offset`; fewer only at its end. May block.
-    ///
-    /// # Errors
-    ///
-    /// The disk fails.
+    /// Reads `len` bytes of the file `name`, starting at `offset`, or fewer at the end of the file. This may block.
     fn read(&self, name: &str, offset: u64, len: usize) -> io::Result<Bytes>;
 }
 
-/// Takes in a snapshot file by file. May block. An error of kind
-/// [`InvalidData`](io::ErrorKind::InvalidData) blames the sender; any other is a failed disk.
+/// Writes an incoming snapshot, one file after another. Its methods may block.
+///
+/// An error of kind [`InvalidData`](io::ErrorKind::InvalidData) means that the sender's data is invalid, and
+/// [`StorageFull`](io::ErrorKind::StorageFull) that the snapshot does not fit. Any other I/O error is a disk failure.
 pub trait SnapshotReceiver: Any + Send {
-    /// The bytes of `file` follow. Its name is checked by the receiver: no folders, no surprises.
-    ///
-    /// # Errors
-    ///
-    /// See [`SnapshotReceiver`].
+    /// Starts the next file. The implementation must validate its name, which comes from the network, and reject paths.
     fn begin_file(&mut self, file: &SnapshotFile) -> io::Result<()>;
 
-    /// The next bytes of the file begun last.
-    ///
-    /// # Errors
-    ///
-    /// See [`SnapshotReceiver`].
+    /// Appends `chunk` to the current file.
     fn write(&mut self, chunk: &[u8]) -> io::Result<()>;
 
-    /// All files are complete: lengths and checksums are those promised, everything is durable.
-    ///
-    /// # Errors
-    ///
-    /// See [`SnapshotReceiver`].
+    /// Verifies the announced lengths and checksums, and makes all files durable.
     fn finish(&mut self) -> io::Result<()>;
 }

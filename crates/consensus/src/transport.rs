@@ -1,64 +1,66 @@
+//! The interface for sending Raft messages to other members.
+
 use futures::{future::BoxFuture, stream::BoxStream};
 use trellis_rpc::pb;
 
 use crate::Member;
 
-/// Why a member did not answer.
+/// The reason why a call to a member failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// No connection, or the member does not take part (yet): try again after a pause.
+    /// There is no connection, or the member refused the call. The caller should back off before it retries.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// The connection broke underway: try again at once.
+    /// The connection broke during the call. The caller may retry at once.
     #[error("connection lost: {0}")]
     Broken(String),
-    /// Nothing came in time.
+    /// No response arrived in time.
     #[error("timed out waiting for a response")]
     Timeout,
 }
 
-/// Result of a call to a member.
+/// The result of a call to a member.
 pub type TransportResult<T> = Result<T, TransportError>;
 
-/// Carries Raft's messages to members. Calls to one member and kind of message keep their order;
-/// heartbeats and votes are never behind log entries or snapshots.
+/// Sends Raft messages to members. The messages of one stream keep their order. Heartbeats and votes must not queue
+/// behind log entries or snapshots.
 pub trait Transport: Send + Sync + 'static {
-    /// Log entries, pipelined; replies in the order of the requests.
+    /// Opens a pipelined stream of appends. The replies arrive in request order.
     fn append(
         &self,
         to: &Member,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> BoxFuture<'static, TransportResult<BoxStream<'static, TransportResult<pb::AppendReply>>>>;
 
-    /// A heartbeat.
     fn heartbeat(
         &self,
         to: &Member,
         request: pb::AppendRequest,
     ) -> BoxFuture<'static, TransportResult<pb::AppendReply>>;
 
-    /// Asks for a vote.
+    /// Requests the member's vote.
     fn vote(
         &self,
         to: &Member,
         request: pb::VoteRequest,
     ) -> BoxFuture<'static, TransportResult<pb::VoteReply>>;
 
-    /// Asks whether a vote would be granted.
+    /// Checks whether the member would grant its vote.
     fn pre_vote(
         &self,
         to: &Member,
         request: pb::VoteRequest,
     ) -> BoxFuture<'static, TransportResult<pb::VoteReply>>;
 
-    /// A snapshot in parts: the manifest first, and the rest when a reply says from where.
+    /// Streams a snapshot. `parts` yields the manifest first, and the chunks once the first reply has said where to
+    /// start.
     fn snapshot(
         &self,
         to: &Member,
         parts: BoxStream<'static, pb::SnapshotPart>,
     ) -> BoxFuture<'static, TransportResult<BoxStream<'static, TransportResult<pb::SnapshotReply>>>>;
 
-    /// Tells of a leadership transfer.
+    /// Announces a leadership transfer to the member.
     fn transfer_leader(
         &self,
         to: &Member,

@@ -1,4 +1,4 @@
-//! A snapshot whose transfer breaks is taken up where it broke; a damaged one is not taken at all.
+//! Tests of snapshot transfers that are interrupted, corrupt, or sent to a follower whose disk is stalled.
 
 mod support;
 
@@ -16,7 +16,7 @@ use trellis_types::NodeId;
 
 const CHUNK_BYTES: u64 = 1024 * 1024;
 
-/// A snapshot of some megabytes, and the vote of who leads where it was made.
+/// Returns a snapshot of about 4 MB, and the vote of the leader that created it.
 async fn large_snapshot() -> (Arc<dyn Snapshot>, pb::Vote) {
     let mut cluster = Cluster::with_nodes(1).await;
     cluster.open_incarnation().await;
@@ -114,7 +114,7 @@ async fn an_interrupted_transfer_resumes_at_its_last_offset() {
     node.consensus.run();
     let inbound = node.consensus.inbound();
 
-    // Two chunks, and the connection is gone.
+    // The connection breaks after two chunks.
     let parts = vec![
         Ok(manifest(&*snapshot, vote)),
         Ok(chunk(&*snapshot, 0)),
@@ -136,7 +136,7 @@ async fn an_interrupted_transfer_resumes_at_its_last_offset() {
         Code::Unknown
     );
 
-    // A damaged chunk loses everything.
+    // The transfer resumes at the third chunk. That chunk is corrupt, which discards all progress.
     let mut damaged = chunk(&*snapshot, 2 * CHUNK_BYTES);
     if let Some(Part::Chunk(chunk)) = &mut damaged.part {
         chunk.crc ^= 1;
@@ -161,7 +161,7 @@ async fn an_interrupted_transfer_resumes_at_its_last_offset() {
     );
     assert_eq!(node.applied(), 0);
 
-    // So once more, in two goes.
+    // The transfer starts from the beginning, is interrupted after one chunk, and then completes.
     let parts = vec![
         Ok(manifest(&*snapshot, vote)),
         Ok(chunk(&*snapshot, 0)),
@@ -209,7 +209,7 @@ async fn an_interrupted_transfer_resumes_at_its_last_offset() {
         64
     );
 
-    // A leader of a former term is not even listened to.
+    // A leader of an earlier term gets only the current vote.
     let stale_vote = pb::Vote { term: 0, ..vote };
     let parts = vec![Ok(manifest(&*snapshot, stale_vote))];
     let replies: Vec<_> = inbound
@@ -224,9 +224,9 @@ async fn an_interrupted_transfer_resumes_at_its_last_offset() {
     node.consensus.shutdown().await;
 }
 
-/// Found by simulation: openraft needs no snapshot of what it has committed, and said so at once; the
-/// leader took that for "on disk". When the disk failed, the node came back with less than others had
-/// seen of it, and was refused as an older copy of itself.
+/// openraft skips a snapshot whose entries it has already committed, and responds at once. The leader takes the reply
+/// as proof that those entries are on disk. If they are not, a crash would leave the node behind its reported progress,
+/// and it would be rejected as a stale copy of itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_acknowledges_a_snapshot_only_once_its_log_is_synced() {
     let mut cluster = Cluster::with_nodes(3).await;
@@ -284,7 +284,7 @@ async fn a_follower_acknowledges_a_snapshot_only_once_its_log_is_synced() {
         let replies: Vec<_> = replies.collect().await;
         (replies, written())
     });
-    // As long as the disk hangs.
+    // No reply may arrive while the disk is stalled.
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     assert!(!reply_task.is_finished(), "{:?}", reply_task.await);
     cluster.node(follower).log.hold_syncs(false);

@@ -1,5 +1,5 @@
-//! A disk that fails stops the process. In a file, and so a process, of its own: what happens then
-//! is said once per process.
+//! Tests that a disk failure stops a node. This is a separate test binary, because the fail-stop hook can be set only
+//! once per process.
 
 mod support;
 
@@ -27,7 +27,7 @@ async fn a_failed_sync_or_write_stops_only_the_affected_node() {
     cluster.open_incarnation().await;
     cluster.put(3).await;
 
-    // The leader's log cannot be synced any more.
+    // The leader's log fails to sync.
     let leader = cluster.leader().await;
     cluster.node(leader).log.fail_syncs();
     let term = cluster.roles()[&leader]
@@ -44,7 +44,8 @@ async fn a_failed_sync_or_write_stops_only_the_affected_node() {
         role => Err(format!("{role:?}")),
     })
     .await;
-    // Followers may have synced it: nobody knows.
+    // The followers may have synced the entry, so it could still be committed, but the proposal must not report
+    // success.
     assert!(
         timeout(TEST_TIMEOUT, proposal)
             .await
@@ -53,7 +54,7 @@ async fn a_failed_sync_or_write_stops_only_the_affected_node() {
     );
     cluster.stop(leader).await;
 
-    // The state of another cannot be written any more.
+    // A follower's state store fails to write.
     let before = reasons.lock().len();
     let leader = cluster.leader().await;
     let other = *cluster

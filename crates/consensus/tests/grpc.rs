@@ -1,4 +1,4 @@
-//! The same over real gRPC on the loopback.
+//! Tests of replication and snapshots over real gRPC connections on the loopback interface.
 
 mod support;
 
@@ -31,12 +31,12 @@ struct GrpcNode {
 }
 
 async fn serve(id: u64) -> GrpcNode {
-    // Some of them come back at the same address.
+    // The port is chosen in advance, because some tests restart a node at the same address.
     let address = format!("127.0.0.1:{}", free_port().expect("a port"));
     serve_at(&address, id, MemoryLog::new(), MemoryState::new()).await
 }
 
-/// A port that was in use a moment ago may be used again.
+/// Binds with `SO_REUSEADDR`, so that a restarted node can reuse its port at once.
 fn listen(address: &str) -> TcpListener {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_reuseaddr(true).expect("an option");
@@ -140,7 +140,7 @@ async fn three_nodes_over_grpc_agree_and_a_fourth_gets_a_snapshot() {
         .with_machine(|machine| machine.server().ready);
     assert_eq!(ready, 10_000);
 
-    // A snapshot of more than one chunk.
+    // The state is now large enough for a snapshot of several chunks.
     let leader = nodes
         .values()
         .find(|grpc_node| {

@@ -1,5 +1,5 @@
-//! Random faults, one node at a time, while jobs are put: whatever happens, what was acknowledged
-//! is there exactly once, and all nodes agree.
+//! Puts jobs while injecting random faults into one node at a time. Every acknowledged job must exist exactly once, and
+//! all nodes must reach the same state.
 
 mod support;
 
@@ -15,7 +15,7 @@ use trellis_types::{NodeId, Timestamp};
 const ROUNDS: u64 = 25;
 const NODES: u64 = 3;
 
-/// A small generator, so that a seed is all there is to a run's choices.
+/// A small random number generator, so that the seed alone determines the sequence of faults.
 struct SeededRng(u64);
 
 impl SeededRng {
@@ -29,7 +29,8 @@ impl SeededRng {
     }
 }
 
-/// Proposes until it is surely applied; a doubt is proposed again, to whoever leads then.
+/// Proposes `payload` to the current leader, and retries after any failure or timeout. Returns the index at which it
+/// was applied.
 async fn propose_until_applied(cluster: &Cluster, payload: Payload) -> u64 {
     let deadline = Instant::now() + 2 * support::TEST_TIMEOUT;
     loop {
@@ -96,7 +97,7 @@ async fn acknowledged_jobs_survive_random_faults_exactly_once() {
             }
             4 => cluster.node(victim).log.hold_syncs(true),
             5 => {
-                // Refused unless somebody leads at this moment; that is fine.
+                // Nodes other than the leader refuse this. There may be no leader at all, which is fine.
                 for node in cluster.nodes.values() {
                     let _ = node.consensus.transfer_leader(NodeId(victim)).await;
                 }
@@ -110,7 +111,7 @@ async fn acknowledged_jobs_survive_random_faults_exactly_once() {
                 consensus.purge(consensus.committed()).await;
             }
         }
-        // Every round one batch, with a fault under way.
+        // Each round commits one batch while the fault is active.
         index = propose_until_applied(&cluster, put_batch(round, 3, b"body")).await;
         cluster.network.heal();
         for node in cluster.nodes.values() {
@@ -130,7 +131,7 @@ async fn acknowledged_jobs_survive_random_faults_exactly_once() {
         assert_eq!(jobs, ROUNDS * 3, "every batch is applied exactly once");
         check.expect("the machine's invariants hold");
     }
-    // And the same after the lights went out everywhere.
+    // The jobs must also survive a power failure of each node in turn.
     for id in 1..=NODES {
         cluster.crash(id).await;
     }

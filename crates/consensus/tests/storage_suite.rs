@@ -1,4 +1,4 @@
-//! openraft's own tests of log and state, over those in memory.
+//! Runs openraft's storage test suite against the in-memory log and state store.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ struct InMemory;
 impl StoreBuilder<TypeConfig, MemoryLog, StateMachine> for InMemory {
     async fn build(&self) -> Result<((), MemoryLog, StateMachine), StorageError<TypeConfig>> {
         let state = MemoryState::new();
-        // The suite applies entries that never were in the log.
+        // The suite applies entries that were never in the log, so the store must not wait for log syncs.
         state.log_flushed(u64::MAX);
         let machine = StateMachine::open(Arc::new(state), Box::new(())).expect("an empty state");
         Ok(((), MemoryLog::new(), machine))

@@ -1,4 +1,5 @@
-//! Recognizes requests that a web page makes a browser send. The page would otherwise use its visitor's network access.
+//! Detects cross-site requests and DNS rebinding from the headers that browsers send. Without these checks, a web page
+//! could use its visitor's network access to reach a port that requires no token.
 
 use std::{borrow::Cow, net::IpAddr};
 
@@ -8,8 +9,10 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
     Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()))
 }
 
-/// The header that names the page, with its value. Browsers send `Origin` unless the method is GET or HEAD, and
-/// `Sec-Fetch-Site` only to HTTPS and loopback addresses, which leaves `Referer` for an image on plain HTTP.
+/// Returns the name and value of the header that identifies the requesting page.
+///
+/// Browsers send `Origin` unless the method is GET or HEAD, and `Sec-Fetch-Site` only to HTTPS and loopback addresses.
+/// For an image loaded over plain HTTP, only `Referer` remains.
 fn page_header(headers: &HeaderMap) -> Option<(&'static str, Cow<'_, str>)> {
     let origin = header_text(headers, "origin").map(|origin| ("Origin", origin));
     origin.or_else(|| {
@@ -19,7 +22,7 @@ fn page_header(headers: &HeaderMap) -> Option<(&'static str, Cow<'_, str>)> {
     })
 }
 
-/// The header that shows a page from another host or port.
+/// If a page from another host or port sent the request, returns the header that shows this, for an error message.
 pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
     let site = header_text(headers, "sec-fetch-site");
     if let Some(site) = site
@@ -46,14 +49,14 @@ pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
     }
 }
 
-/// Whether a page sent the request, rather than a program or a user who typed the address.
+/// Whether a web page sent the request, rather than a program or a user who typed the URL.
 pub(crate) fn is_from_page(headers: &HeaderMap) -> bool {
     page_header(headers).is_some()
         || header_text(headers, "sec-fetch-site").is_some_and(|site| site != "none")
 }
 
-/// The name in `Host`, unless it is an address or one of `known`. With DNS rebinding, a page's own name leads to this
-/// port, and its requests look same-origin.
+/// Returns the name in `Host`, unless it is an IP address, `localhost` or in `allowed`. With DNS rebinding, a page's
+/// own host name resolves to this port, so its requests look same-origin.
 pub(crate) fn disallowed_host(headers: &HeaderMap, allowed: &[String]) -> Option<String> {
     let host = header_text(headers, "host")?;
     let name = without_port(&host);
@@ -64,7 +67,7 @@ pub(crate) fn disallowed_host(headers: &HeaderMap, allowed: &[String]) -> Option
     (!is_allowed).then(|| name.to_owned())
 }
 
-/// Whether `host`, with or without a port, is an address or `localhost`.
+/// Whether `host`, with or without a port, is an IP address or `localhost`.
 pub(crate) fn is_ip_or_localhost(host: &str) -> bool {
     let name = without_port(host);
     let bare = name

@@ -1,4 +1,5 @@
-//! The dashboard: files for a browser, whose page knows and does everything through the API.
+//! Serves the dashboard's static files, which are embedded in the binary. The dashboard gets all its data through the
+//! HTTP API.
 
 use std::{
     borrow::Cow,
@@ -14,7 +15,7 @@ use axum::{
     routing::get,
 };
 
-/// Scripts and styles come from this very address, and no other page may frame this one.
+/// Allows scripts, styles, images and requests only from the same origin, and forbids framing the page.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -54,7 +55,8 @@ pub(crate) fn routes() -> Router {
     })
 }
 
-/// The file as it is by now: whoever changes it needs no compiler to see it.
+/// Reads a file from the source tree. Debug builds prefer it to the embedded copy, so that edits show without
+/// recompiling.
 fn read_from_source_tree(name: &str) -> Option<Vec<u8>> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("dashboard");
     fs::read(dir.join(name)).ok()
@@ -76,7 +78,7 @@ fn file_response(name: &str, content: Cow<'static, [u8]>, request_headers: &Head
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // Another version of the program has other files.
+        // The browser must revalidate, because the files change with each release.
         (header::CACHE_CONTROL, "no-cache"),
         (header::ETAG, &etag),
     ];
@@ -115,11 +117,11 @@ mod tests {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("dashboard");
         let mut found = BTreeSet::new();
         collect_files(&dir, "", &mut found);
-        // Types are for those who change the files.
+        // The type definitions are only for development and are not served.
         found.retain(|name| !name.ends_with(".d.ts") && name != "types.js");
         let served = FILES.iter().map(|(name, _)| (*name).to_owned());
         assert_eq!(served.collect::<BTreeSet<_>>(), found);
-        // What the first page imports, and what that does.
+        // Collect the files of the first page load by following the imports of `app.js`.
         let mut first_load =
             BTreeSet::from(["index.html", "style.css", "icon.svg", "vendor/uplot.css"]);
         let mut to_visit = vec!["app.js"];
@@ -142,7 +144,7 @@ mod tests {
         }
         let bytes =
             |names: &BTreeSet<&str>| names.iter().map(|name| content(name).len()).sum::<usize>();
-        // A browser that is told of them asks for all at once.
+        // `index.html` must list all of them, so that the browser requests them in parallel.
         let page = String::from_utf8_lossy(content("index.html"));
         let named = |name: &&str| page.contains(&format!("\"dashboard/{name}\""));
         let missing: Vec<_> = first_load.iter().filter(|name| !named(name)).collect();
@@ -152,7 +154,7 @@ mod tests {
             "{} bytes: {first_load:?}",
             bytes(&first_load)
         );
-        // Charts come when a page has one.
+        // The chart library is loaded only by pages with a chart, so it does not count toward the total.
         let all = FILES.iter().map(|(name, _)| *name);
         let all = all.filter(|name| !["vendor/uplot.js", "vendor/LICENSES"].contains(name));
         assert!(bytes(&all.collect()) < 220_000);

@@ -1,7 +1,10 @@
-//! Layer 8: the HTTP frontends. `api` serves managed queues, SQS and the dashboard, `adf` the protocol of Adf.QueueServer, and
-//! `admin` probes, metrics and cluster operations.
+//! Layer 8: the HTTP frontends.
 //!
-//! Frontends only translate; the rules are in `trellis_service`.
+//! - `api` serves managed queues, SQS and the dashboard.
+//! - `adf` serves the protocol of Adf.QueueServer, another queue server.
+//! - `admin` serves probes, metrics and cluster operations.
+//!
+//! Frontends only translate requests; the rules are in `trellis_service`.
 
 mod adf;
 mod admin;

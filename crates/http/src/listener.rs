@@ -1,4 +1,7 @@
-//! The listener of all HTTP ports: allow-list, connection limit, TLS, and the limits on request heads.
+//! The listener of all HTTP ports: allow-list, connection limit, TLS, and limits on request headers.
+//!
+//! A port has a fixed number of regular connections. When they are all in use, it accepts a few *overflow connections*,
+//! each of which serves one short request. Long polls and idle clients therefore cannot lock out probes and producers.
 
 use std::{
     io,
@@ -33,11 +36,12 @@ use trellis_tls::{ServerStream, ServerTls};
 
 use crate::stream::HttpStream;
 
-/// How long a connection may take to send the next request head, including the time that it is idle.
+/// How long a client may take to send the next request line and headers, including the time that the connection is
+/// idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// The same on a reserve connection.
+/// Replaces [`HEAD_TIMEOUT`] on an overflow connection.
 const OVERFLOW_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// The size of a request head, and of a connection's buffer. nginx allows as much by default.
+/// The size limit of a request line with its headers, and of a connection's buffer. nginx allows the same by default.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// Idle time, interval and number of TCP keepalive probes. A dead client is detected after 30 s.
 const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(15), Duration::from_secs(5), 3);
@@ -51,18 +55,20 @@ pub(crate) struct Tls {
     pub(crate) required: bool,
 }
 
-/// The connection of a request.
+/// The connection on which a request arrived.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     pub(crate) address: SocketAddr,
-    /// It exceeds the port's limit, and serves only one short request.
+    /// Whether the connection exceeds the port's limit. It then serves only one request, which must not wait for
+    /// messages.
     pub(crate) is_overflow: bool,
+    /// Shared with the [`HttpStream`], which corrects a header of the WebSocket handshake while this is set.
     is_upgrading: Arc<AtomicBool>,
     is_tls: Arc<AtomicBool>,
 }
 
 impl Connection {
-    /// A connection from within this process.
+    /// An in-process connection, which appears to come from the loopback address.
     pub(crate) fn local() -> Self {
         Self {
             address: SocketAddr::from(([127, 0, 0, 1], 0)),
@@ -76,13 +82,13 @@ impl Connection {
         self.is_tls.load(Ordering::Relaxed)
     }
 
-    /// Announces that the next response accepts a WebSocket.
+    /// Marks the next response as a WebSocket handshake.
     pub(crate) fn start_upgrade(&self) {
         self.is_upgrading.store(true, Ordering::Relaxed);
     }
 }
 
-/// Binds a nonblocking listener, which needs no runtime yet.
+/// Binds a nonblocking listener. This needs no Tokio runtime.
 pub(crate) fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let listener = std::net::TcpListener::bind(address)?;
     // The default backlog of 128 resets connections when many clients arrive at once. The kernel caps this value.
@@ -91,8 +97,10 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(listener)
 }
 
-/// Serves a port for as long as the process runs. Beyond `connections_max`, a reserve of connections takes one short
-/// request each, so that open connections cannot lock out probes and producers. Further clients wait in the backlog.
+/// Serves a port for as long as the process runs.
+///
+/// Beyond `connections_max`, it accepts overflow connections: an eighth as many, but at least 16. Further clients wait
+/// in the listen backlog.
 pub(crate) async fn serve(
     listener: TcpListener,
     connections_max: usize,
@@ -159,7 +167,8 @@ pub(crate) async fn serve_connection(
         routes.call(request)
     });
     let serving = server.serve_connection(TokioIo::new(stream), service);
-    // An error ends only this connection. A timeout is also how an idle connection ends, so it is not counted.
+    // An error ends only this connection. Oversized headers are counted as an overload. Timeouts are not, because idle
+    // connections also end that way.
     if (serving.with_upgrades().await).is_err_and(|error| error.is_parse_too_large()) {
         drop(Overload::Headers.refuse(&address));
     }
@@ -173,7 +182,7 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
         .with_retries(probes);
     let socket = SockRef::from(stream);
     socket.set_tcp_keepalive(&probes)?;
-    // Also ends the connection of a client that stops reading.
+    // This also ends the connection of a client that stops reading.
     socket.set_tcp_user_timeout(Some(SEND_TIMEOUT))?;
     // Responses are small, and a client waits for each.
     stream.set_nodelay(true)

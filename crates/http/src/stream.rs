@@ -1,4 +1,5 @@
-//! An accepted HTTP connection, with the two corrections that hyper needs below it.
+//! An accepted HTTP connection. It adds two things that hyper lacks: the exact spelling of a WebSocket header, and a
+//! lingering close.
 
 use std::{
     io::{self, IoSlice},
@@ -18,16 +19,17 @@ use tokio::{
 };
 use trellis_tls::ServerStream;
 
-/// How long input is discarded after the last response.
+/// How long input is read and discarded after the last response, before the socket is closed.
 const LINGER: Duration = Duration::from_secs(2);
-/// The original Adf client looks this header up by its exact spelling, which hyper cannot write.
+/// The original Adf client matches this header case-sensitively, and hyper cannot write this spelling.
 const ACCEPT_HEADER: &str = "Sec-WebSocket-Accept";
 
 pub(crate) struct HttpStream {
     inner: ServerStream,
-    /// The next write is the head of a WebSocket handshake.
+    /// Set while the next write is the response to a WebSocket handshake.
     is_upgrading: Arc<AtomicBool>,
     linger_timer: Option<Pin<Box<Sleep>>>,
+    /// Counts this connection toward the port's limit.
     _slot: OwnedSemaphorePermit,
 }
 
@@ -92,7 +94,8 @@ impl AsyncWrite for HttpStream {
         Pin::new(&mut self.inner).poll_flush(cx)
     }
 
-    /// Closing a socket with unread input resets it, and the client would lose the refusal that explains why.
+    /// Shuts down the write side, then discards input until the client closes or [`LINGER`] has passed. Closing a
+    /// socket with unread input resets it, and the client would lose the error response.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self {
             inner,

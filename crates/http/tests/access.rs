@@ -1,4 +1,4 @@
-//! Who may do what on the admin port: each route with each token, from this machine and through a proxy.
+//! Tests the admin port's access control: routes with different tokens, directly and through a proxy.
 
 use std::{
     fs,
@@ -44,7 +44,7 @@ impl Backups for Stub {
     fn record_stored(&self) {}
 }
 
-/// The admin port of a process that has no node: what is let through is answered with 200, 404, 415 or 503.
+/// Starts the admin port of a process without a node. A request that passes access control gets 200, 404, 415 or 503.
 fn start_admin_port(access: AccessControl) -> (tokio::runtime::Runtime, SocketAddr) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let port = AdminPort::bind(([127, 0, 0, 1], 0).into()).expect("a port");
@@ -63,7 +63,7 @@ fn start_admin_port(access: AccessControl) -> (tokio::runtime::Runtime, SocketAd
     (runtime, address)
 }
 
-/// The whole answer; empty if the connection is closed without one.
+/// Returns the whole response, or an empty string if the server closes the connection without one.
 fn send_request(address: SocketAddr, route: &str, headers: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("it listens");
     let request = format!(
@@ -71,7 +71,7 @@ fn send_request(address: SocketAddr, route: &str, headers: &str) -> String {
     );
     let mut text = String::new();
     if stream.write_all(request.as_bytes()).is_ok() {
-        // A connection that is refused may be reset.
+        // The server may reset a connection that it refuses.
         let _ = stream.read_to_string(&mut text);
     }
     text
@@ -131,7 +131,7 @@ fn each_route_requires_its_permission() {
     let (_two, remote) = start(TokenPolicy::Remote, with_file());
     let (_three, all) = start(TokenPolicy::All, with_file());
 
-    // What a change is answered with; 0 is that it is let through.
+    // `expected` is the status with which a change is refused, or 0 if it is allowed.
     for (address, headers, expected) in [
         (nobody, String::new(), 0),
         (nobody, proxied.clone(), 0),
@@ -197,7 +197,7 @@ fn removing_a_token_revokes_it_and_an_invalid_file_is_ignored() {
     let is_allowed = |token: &str| status(&send_request(address, "POST /v1/rebuild", token)) == 200;
     assert!(is_allowed(&ann));
 
-    // Half a file, as somebody writes it; the next good one counts.
+    // A half-written file is ignored, and the next valid one takes effect.
     fs::write(&file, "[[token]]\nid = ").expect("a file");
     std::thread::sleep(Duration::from_secs(6));
     assert!(is_allowed(&ann), "the last valid file stays in effect");

@@ -1,5 +1,5 @@
-//! The ports before there is a node: storage may take minutes to open, and neither the process must be killed for that,
-//! nor a client give up.
+//! Tests the ports before the node has started. Opening storage may take minutes, and meanwhile a supervisor must not
+//! kill the process, nor a client give up.
 
 use std::{
     future::{Future, ready},
@@ -48,7 +48,7 @@ fn send_request(address: SocketAddr, method: &str, path: &str) -> (u16, String) 
     send_with_headers(address, method, path, "")
 }
 
-/// The same with more `headers`, each with its line end.
+/// Sends a request with additional `headers`, each of which ends with CRLF. Returns the status and the body.
 fn send_with_headers(
     address: SocketAddr,
     method: &str,
@@ -71,7 +71,7 @@ fn send_with_headers(
     (status, body.to_owned())
 }
 
-/// The admin port of a process without a node, for whatever reason.
+/// Starts the admin port of a process that is still starting or, if a reason is given, quarantined.
 fn start_without_node(quarantined: Option<&str>) -> (tokio::runtime::Runtime, SocketAddr) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let port = AdminPort::bind(([127, 0, 0, 1], 0).into()).expect("a port");
@@ -90,7 +90,7 @@ fn start_without_node(quarantined: Option<&str>) -> (tokio::runtime::Runtime, So
     (runtime, address)
 }
 
-/// A supervisor that kills what is not alive or does not start would start it for ever.
+/// If the liveness or startup probe failed, a supervisor would restart the process forever.
 #[test]
 fn a_quarantined_process_stays_live_reports_why_and_allows_a_rebuild() {
     let (_runtime, address) = start_without_node(Some("block 7 is bad"));
@@ -155,7 +155,7 @@ fn a_starting_process_is_live_but_neither_started_nor_ready() {
     assert_eq!(send_request(address, "GET", "/nowhere").0, 404);
 }
 
-/// A worker whose token is unknown ends; one whom nobody can serve yet asks another node.
+/// A worker exits if its token is rejected, whereas `not_serving` makes it try another node.
 #[test]
 fn a_starting_process_does_not_reject_tokens_that_it_cannot_verify() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -188,7 +188,7 @@ fn a_starting_process_does_not_reject_tokens_that_it_cannot_verify() {
     }
 }
 
-/// Whoever reads a page has a way to this port that its author has not.
+/// A web page must not use its visitor's network access to this port.
 #[test]
 fn cross_origin_changes_are_refused_on_any_route() {
     let (_runtime, address) = start_without_node(Some("block 7 is bad"));

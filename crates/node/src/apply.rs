@@ -1,3 +1,5 @@
+//! Passes the outcome of each applied entry to this node's sessions and metrics.
+
 use std::sync::Arc;
 
 use trellis_consensus::{ApplyObserver, Membership, Position};
@@ -11,11 +13,12 @@ use crate::{
     session::{AppliedEntry, Effects, Phase},
 };
 
-/// Hears what this node applies and answers its own sessions from it. Made by
-/// [`Core::listener`](crate::Core::listener).
+/// The data plane's [`ApplyObserver`]. It produces the replies to this node's own clients from the entries that the
+/// node applies (design 5.4).
 pub struct DataPlaneObserver {
     context: Arc<NodeContext>,
-    /// Kept until the round is over: one write per connection and round.
+    /// The effects of the current round of entries. They run when it ends, so that a connection gets one write per
+    /// round.
     effects: Effects,
     puts_refused: bool,
     level: u32,
@@ -31,8 +34,8 @@ impl DataPlaneObserver {
         }
     }
 
-    /// While the cluster refuses puts, those of this node's clients are refused here: in the log they
-    /// would fill the disks that are to be spared.
+    /// Copies the replicated "puts refused" flag to the session table, which then rejects puts locally. A put that only
+    /// the state machine rejected would still be written to the log, on disks that are short of space.
     fn sync_puts_refused(&mut self, machine: &Machine) {
         let refused = machine.server().puts_refused;
         if refused != self.puts_refused {
@@ -43,6 +46,7 @@ impl DataPlaneObserver {
 }
 
 impl DataPlaneObserver {
+    /// Enables the session features that the cluster's feature level supports.
     fn sync_feature_level(&mut self, machine: &Machine) {
         let level = machine.feature_level();
         if std::mem::replace(&mut self.level, level) != level {
@@ -52,7 +56,8 @@ impl DataPlaneObserver {
         }
     }
 
-    /// Clients that came when there was only one group connect again.
+    /// Publishes a changed routing table. When the first table arrives, the existing clients are disconnected, because
+    /// they have no router.
     fn sync_routing_table(&self, machine: &Machine) {
         if machine.routing_version() != self.context.sharding.version()
             && self.context.sharding.update_table(machine)
@@ -74,7 +79,8 @@ impl ApplyObserver for DataPlaneObserver {
         self.sync_puts_refused(machine);
         self.sync_feature_level(machine);
         self.sync_routing_table(machine);
-        // A starting node replays entries that it has logged before.
+        // A starting node replays old entries, which must not be counted or logged again. It is neither the leader nor
+        // open at that point.
         if (outcome.totals != Totals::default()
             || !outcome.timings.is_empty()
             || outcome.excused_deliveries > 0)
@@ -135,8 +141,8 @@ mod tests {
     use super::*;
     use crate::{CloseReason, DataPlane, NodeSettings, ServingState, session::Phase};
 
-    /// Found on paper: "open" was kept for the end of the round, and published over a fence that had
-    /// come meanwhile. The node was ready, and closed every client at once.
+    /// An entry's effects run at the end of its round. If they published the phase that was current when the entry was
+    /// applied, a node that was fenced in between would report that it is serving.
     #[test]
     fn fencing_during_an_apply_round_is_not_undone_at_its_end() {
         let node = NodeId(1);

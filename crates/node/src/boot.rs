@@ -1,8 +1,8 @@
-//! From an opened data folder to a node that takes part: identity, peer port, Raft built, core,
-//! then forming or joining, hello, and Raft run.
+//! Starts a node from an open data directory.
 //!
-//! The node is there, and can be asked how it is, before it takes part: forming and hello go on
-//! behind it. Source: design 12 and 15.
+//! [`boot`] checks the node's identity, opens the peer port, loads the state and replays the log. It then returns, so
+//! the node can already report its status. In the background, the node bootstraps or joins a cluster and completes the
+//! hello exchange. Only then does it run Raft and start the data plane. See design 12 and 15.
 
 use std::{
     io,
@@ -37,66 +37,62 @@ use crate::{
     upkeep::{self, EntryObserver, MemberTable},
 };
 
-/// Everything that a node is made of. Storage comes as what it can do, not as what it is.
+/// The storage and settings that a node starts with. Storage is passed as traits, so that tests can keep it in memory.
 pub struct BootParts<L> {
-    /// Who this node is, on its disk.
+    /// The node's ID, name, cluster and epoch, as stored on disk.
     pub identity: Arc<dyn Identity>,
-    /// The replicated log.
+    /// The Raft log.
     pub log: L,
-    /// The mirror of the state.
+    /// The stored copy of the state machine.
     pub state: Arc<dyn StateStore>,
-    /// What the upkeep asks of the storage.
+    /// The disk operations that maintenance needs.
     pub disk: Arc<dyn Disk>,
-    /// Of the core.
+    /// The settings of the data plane.
     pub settings: NodeSettings,
-    /// Of Raft.
+    /// The settings of Raft.
     pub consensus: ConsensusSettings,
-    /// How it finds others.
+    /// The node's name and addresses, and how it finds its cluster.
     pub members: MemberSettings,
-    /// The binary's version, for people.
+    /// The binary's version, which is shown to operators.
     pub version: String,
 }
 
-/// Why a node does not start. The text says what to do.
+/// The reason why a node cannot start. The messages are written for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
-    /// The membership part of the configuration.
+    /// The membership settings are invalid.
     #[error(transparent)]
     Members(#[from] MemberSettingsError),
-    /// The folder is another node's.
+    /// The data directory belongs to a node with a different name.
     #[error(
         "name is {configured:?}, but the data directory belongs to node {stored:?}; correct the name, or use another \
          directory"
     )]
     NameMismatch {
-        /// What configuration says.
+        /// The name in the configuration.
         configured: String,
-        /// What the folder says.
+        /// The name in the data directory.
         stored: String,
     },
-    /// The folder can't be written.
+    /// The node's name cannot be written to the data directory.
     #[error("cannot write to the data directory: {0}")]
     Identity(#[source] io::Error),
-    /// The peer port can't be opened.
+    /// The peer port cannot be opened.
     #[error("cannot listen on {address}: {source} (peer_listen)")]
     Listen {
-        /// Where.
+        /// The configured `peer_listen` address.
         address: SocketAddr,
-        /// Why.
+        /// The error from opening the listener.
         #[source]
         source: io::Error,
     },
-    /// Log and state can't be loaded.
+    /// The log or the state cannot be loaded.
     #[error(transparent)]
     Consensus(#[from] BuildError),
 }
 
-/// Starts a node. Returns once storage is loaded, the log replayed and the peer port open; the
-/// node goes on by itself to form or join a cluster and to take part in it.
-///
-/// # Errors
-///
-/// What is wrong with configuration, folder or port, and what to do.
+/// Starts a node. Returns once the state is loaded, the log is replayed and the peer port is open. The node then
+/// bootstraps or joins its cluster in the background.
 pub async fn boot<L>(parts: BootParts<L>) -> Result<Node, BootError>
 where
     L: RaftLogStorage<TypeConfig>,
@@ -104,11 +100,7 @@ where
     boot_with(Environment::default(), parts).await
 }
 
-/// As [`boot`], but for what surrounds the process.
-///
-/// # Errors
-///
-/// As [`boot`].
+/// Like [`boot`], but with the network and wall clock of `environment`.
 pub async fn boot_with<L>(environment: Environment, parts: BootParts<L>) -> Result<Node, BootError>
 where
     L: RaftLogStorage<TypeConfig>,
@@ -144,8 +136,9 @@ where
         peers: Arc::new(GrpcPeers::new(context.peers.clone(), consensus.clone())),
         next_epoch: Arc::new(move || identity.next_epoch()),
     };
-    // Not before the hello is answered: a start that is refused must not raise the run, or a
-    // restored volume would catch up with what the others know of it by being started again.
+    // The data plane increments the epoch on disk, so it must not start before the hello exchange has succeeded.
+    // Otherwise a stale data directory could catch up with the epoch that its peers remember just by being restarted
+    // (design 12.5).
     let to_start = data_plane.clone();
     let start_data_plane = move || to_start.start(parts);
     tokio::spawn(probe_other_groups(context.clone(), data_plane.clone()));
@@ -159,7 +152,7 @@ where
     Ok(Node::new(data_plane, membership))
 }
 
-/// Checks configuration against the folder and sets up what the tasks share.
+/// Checks the settings against the data directory, and creates the state that the membership tasks share.
 pub(crate) async fn create_context(
     identity: Arc<dyn Identity>,
     disk: Arc<dyn Disk>,
@@ -246,7 +239,7 @@ pub(crate) async fn create_context(
     }))
 }
 
-/// Opens the peer port, so that a port in use is noticed before anything else happens.
+/// Opens the peer port. This precedes the replay of the log, so that a port conflict is reported early.
 pub(crate) async fn open_peer_port(
     network: &dyn Network,
     address: SocketAddr,
@@ -255,12 +248,11 @@ pub(crate) async fn open_peer_port(
     result.map_err(|source| BootError::Listen { address, source })
 }
 
-/// What Raft talks to other nodes with.
 pub(crate) fn raft_transport(context: &ClusterContext) -> Arc<dyn Transport> {
     Arc::new(GrpcTransport::new(context.peers.clone()))
 }
 
-/// Builds Raft: loads the state and replays the log. Nothing of Raft runs yet.
+/// Loads the state and replays the log. Raft does not run yet.
 pub(crate) async fn build_consensus<L>(
     context: &ClusterContext,
     settings: ConsensusSettings,
@@ -280,8 +272,8 @@ where
     Ok(Consensus::build(settings, context.id(), log, state, transport, observer).await?)
 }
 
-/// Serves the peer port and sets the node on its way; `start` is called when it takes part.
-/// Nothing here waits.
+/// Spawns the peer server and the membership and maintenance tasks. `start_data_plane` is called once the node
+/// participates in its cluster.
 pub(crate) fn start_tasks(
     context: Arc<ClusterContext>,
     consensus: Consensus,
@@ -289,7 +281,8 @@ pub(crate) fn start_tasks(
     incoming: Incoming,
     start_data_plane: impl FnOnce() + Send + 'static,
 ) -> ClusterHandle {
-    // Set once, here: whoever finds them empty is told that the node is starting.
+    // Both cells are set only here. While they are empty, requests fail with an error that says that the node is
+    // starting.
     let _ = context.consensus.set(consensus.clone());
     let _ = context.data_plane.set(data_plane);
     if context.quarantine_reason.get().is_some() {
@@ -329,7 +322,7 @@ pub(crate) fn start_tasks(
     ClusterHandle(context)
 }
 
-/// The peer port: membership and the core's streams, and Raft's messages.
+/// Serves the gRPC services `Peer`, `Link` and `Raft` on the peer port.
 async fn serve_peers(
     context: Arc<ClusterContext>,
     consensus: Consensus,

@@ -1,3 +1,5 @@
+//! The node-wide limit on the memory of commands that are submitted and not yet applied (design 11).
+
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
@@ -6,10 +8,7 @@ use std::sync::{
 use tokio::sync::Notify;
 use trellis_types::limits;
 
-/// The node-wide bound of bytes: bodies that are being read in, and commands that are submitted
-/// and not yet applied. One item is admitted when it is empty, however large.
-///
-/// Source: design 11.
+/// Counts the bytes of all unapplied commands. Frontends stop reading their sockets while it is exhausted.
 #[derive(Debug)]
 pub(crate) struct Budget {
     max: usize,
@@ -17,8 +16,7 @@ pub(crate) struct Budget {
     released: Notify,
 }
 
-/// Bytes that a body being read in has taken; they return when this is dropped, which is to
-/// happen when the body has been submitted.
+/// A charge against the node's budget of pending bytes. Dropping the permit releases the charge.
 #[derive(Debug)]
 pub struct BudgetPermit {
     budget: Arc<Budget>,
@@ -48,7 +46,7 @@ impl Budget {
         self.used.load(Ordering::Relaxed) < self.max
     }
 
-    /// Takes without asking: what is submitted is counted, not refused.
+    /// Charges `bytes` even if that exceeds the limit, because the command is already in memory.
     pub(crate) fn charge(&self, bytes: usize) {
         self.used.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -58,7 +56,7 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Returns when there is room again.
+    /// Waits until usage is below the limit.
     pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let released = self.released.notified();
@@ -71,7 +69,7 @@ impl Budget {
         }
     }
 
-    /// Waits until `bytes` more fit.
+    /// Waits until `bytes` fit within the limit, and charges them. An unused budget admits any size.
     pub(crate) async fn admit(self: Arc<Self>, bytes: usize) -> BudgetPermit {
         loop {
             let released = self.released.notified();

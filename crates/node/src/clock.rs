@@ -1,3 +1,32 @@
+//! Cluster time: the replicated clock that drives delays, TTRs and timeouts.
+//!
+//! All replicas must fire a timer at the same point in the log, so `apply` cannot read a local clock. Instead, the
+//! leader stamps each entry with a time in milliseconds. It cannot use its wall clock for that, because a wrong or
+//! stepped clock would shorten or extend the timers of jobs (P8). It picks a start time when its term begins and adds
+//! the progress of its monotonic clock ([`LeaderClock`]).
+//!
+//! The difficulty is that start time. The last timestamp in the log is not enough: an idle cluster writes nothing, so
+//! it may be hours old, and every pending timer would be extended by that much. Each node therefore keeps an estimate
+//! of cluster time ([`ClusterClock`]):
+//!
+//! 1. Each ping from a leader with a quorum carries the cluster time. The node subtracts its own monotonic time to get
+//!    an offset. It uses the largest of the last 50 offsets, because a delayed ping yields one that is too small. Old
+//!    offsets expire, so drift does not accumulate.
+//! 2. The estimate is the monotonic time plus that offset, so it keeps running during an election.
+//! 3. Responses to vote requests and hellos carry a [`ClockReading`]. A new leader continues from the estimate that is
+//!    based on the most recent ping, whether its own or a peer's. This is a *warm start*.
+//! 4. If none of those nodes has an estimate, the cluster is new or was down entirely. In this *cold start*, time jumps
+//!    to the lower median of their wall clocks, so that delays elapse during downtime. In an existing cluster, the jump
+//!    is limited to `max_downtime`.
+//!
+//! Invariants:
+//! - A leader's clock starts at or after the last timestamp in the log, so timestamps never decrease.
+//! - Wall clocks affect cluster time only in a cold start.
+//! - `apply` uses only the timestamps in the log. An estimate differs between nodes, and can step back when an offset
+//!   expires.
+//!
+//! The two mutexes of [`ClusterClock`] are never held together. See design 4.
+
 use std::{
     collections::{BTreeMap, VecDeque},
     time::{Duration, Instant},
@@ -12,55 +41,52 @@ use trellis_types::{
 
 use crate::WallClock;
 
-/// Samples that the offset is the largest of: about ten seconds of pings.
+/// The number of offsets that are kept. This is about ten seconds of pings.
 const SAMPLES_MAX: usize = 50;
 
-/// What a node knows of time, as it stands in answers to hello and to vote requests.
+/// A node's clocks, as it reports them in responses to hellos and vote requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockReading {
-    /// Its estimate of cluster time; `None` if it has heard no ping that counts since it started.
+    /// The node's estimate of cluster time, or `None` if it has received no valid ping since it started.
     pub cluster_time: Option<Timestamp>,
-    /// Cluster time of the last sample behind the estimate.
+    /// The cluster time of the latest ping that the node received. A higher value means a fresher estimate.
     pub last_ping: Timestamp,
-    /// Its wall clock in milliseconds since 1970. Only a cold start of all looks at it.
+    /// The node's wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
 }
 
-/// This node's estimate of cluster time, and what others have said of theirs.
-///
-/// Cluster time is the leader's. Each ping that counts gives a sample (its cluster time − own
-/// monotonic now); the offset is the largest of the last 50, so a late ping does no harm and drift
-/// cannot add up. Between pings and through elections it runs on by the monotonic clock.
-///
-/// Source: design 4.
+/// This node's estimate of cluster time, and the latest clock readings of its peers.
 #[derive(Debug)]
 pub struct ClusterClock {
+    /// The zero point of the monotonic times from which offsets are computed.
     base: Instant,
     wall_clock: WallClock,
     samples: Mutex<PingSamples>,
+    /// The latest reading of each peer, and when it arrived.
     peer_readings: Mutex<BTreeMap<NodeId, (ClockReading, Instant)>>,
 }
 
 #[derive(Debug, Default)]
 struct PingSamples {
-    /// Cluster time minus milliseconds since `base`.
+    /// For each recent ping, its cluster time minus the milliseconds from [`ClusterClock::base`] to its arrival. The
+    /// oldest is first.
     offsets: VecDeque<i64>,
     last_ping: Timestamp,
 }
 
-/// How a leader came to its clock.
+/// How a new leader chose the start time of its clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClockStart {
-    /// From the clock with the newest sample.
+    /// It continued from the freshest estimate of cluster time.
     Warm,
-    /// Nobody had a clock: from wall clocks, by so many milliseconds ahead of the log.
+    /// It knew no estimate, so it used wall clocks.
     Cold {
-        /// How far time jumps over what the log says.
+        /// How far cluster time jumped past the last timestamp in the log.
         step_ms: u64,
     },
 }
 
-/// A leader's clock: its own monotonic clock from its election.
+/// The cluster time of one term: a start time plus the progress of the leader's monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaderClock {
     start_time: Timestamp,
@@ -81,7 +107,7 @@ impl Default for ClusterClock {
 }
 
 impl ClusterClock {
-    /// The clocks of a machine whose wall clock is `wall`. Nothing is known of cluster time yet.
+    /// Creates a clock that has no estimate of cluster time yet.
     pub fn new(wall_clock: WallClock) -> Self {
         Self {
             base: crate::now(),
@@ -91,7 +117,8 @@ impl ClusterClock {
         }
     }
 
-    /// A ping of a leader that counts, arrived just now.
+    /// Records a ping that was stamped `ping_time` and arrived at `now`. The caller has checked that its leader has a
+    /// quorum.
     pub(crate) fn on_ping(&self, ping_time: Timestamp, now: Instant) {
         let offset = to_signed(ping_time.0) - to_signed(self.elapsed_ms(now));
         let mut samples = self.samples.lock();
@@ -102,7 +129,7 @@ impl ClusterClock {
         samples.last_ping = samples.last_ping.max(ping_time);
     }
 
-    /// Cluster time as this node estimates it; `None` if it has no clock.
+    /// Returns the estimate of cluster time, or `None` before the first ping.
     pub fn now(&self) -> Option<Timestamp> {
         self.estimate_at(crate::now())
     }
@@ -113,7 +140,7 @@ impl ClusterClock {
         Some(Timestamp(u64::try_from(estimate).unwrap_or(0)))
     }
 
-    /// What to answer to hello and to vote requests.
+    /// Returns the reading to send in responses to hellos and vote requests.
     pub fn reading(&self) -> ClockReading {
         self.reading_at(crate::now(), self.wall_clock.now_ms())
     }
@@ -126,8 +153,8 @@ impl ClusterClock {
         }
     }
 
-    /// Milliseconds since 1970 by the lower median of the wall clocks that this node knows, so that one wrong
-    /// clock does no harm.
+    /// Returns the lower median of this node's wall clock and those that its peers have reported, in milliseconds
+    /// since 1970. Among three or more clocks, one that is wrong does not affect the result much.
     pub fn median_wall_ms(&self) -> u64 {
         let now = crate::now();
         let mut wall_times = vec![self.wall_clock.now_ms()];
@@ -146,13 +173,12 @@ impl ClusterClock {
         wall_times.get(middle).copied().unwrap_or_default()
     }
 
-    /// What another node answered to hello or to a vote request, just now.
+    /// Records a reading that has just arrived from `node`.
     pub fn record_reading(&self, node: NodeId, reading: ClockReading) {
         self.record_reading_at(node, reading, crate::now());
     }
 
-    /// What another node answered, and when that arrived here. An older answer of the same node is
-    /// forgotten, a newer one is not.
+    /// Records a reading that arrived from `node` at `received_at`, unless one that arrived later is already stored.
     pub(crate) fn record_reading_at(
         &self,
         node: NodeId,
@@ -168,16 +194,15 @@ impl ClusterClock {
         }
     }
 
-    /// Forgets nodes for which `keep` is false.
+    /// Drops the readings of the peers for which `keep` returns false.
     pub fn retain_peers(&self, keep: impl Fn(NodeId) -> bool) {
         self.peer_readings.lock().retain(|node, _| keep(*node));
     }
 
-    /// The clock of a new leader. `last` is the last `at` in the log, 0 for an empty machine.
+    /// Creates the clock of a new leader. `last_timestamp` is the last timestamp in the log, or 0 in a new cluster.
     ///
-    /// It takes the clock with the newest sample among its own and those it has heard. Only if
-    /// there is none the start is cold: then the lower median of the wall clocks, if that is later
-    /// than `last`, at most `max_downtime` later.
+    /// The clock continues from the freshest estimate among this node's and its peers'. If there is none, it starts
+    /// from the wall clocks. In both cases it starts no earlier than `last_timestamp`.
     pub(crate) fn start_leader_clock(
         &self,
         last_timestamp: Timestamp,
@@ -185,6 +210,7 @@ impl ClusterClock {
         now: Instant,
     ) -> (LeaderClock, ClockStart) {
         let mut readings = vec![self.reading_at(now, self.wall_clock.now_ms())];
+        // Advance each reading by the time that has passed since it arrived.
         readings.extend(
             self.peer_readings
                 .lock()
@@ -250,6 +276,8 @@ impl From<pb::Clock> for ClockReading {
     }
 }
 
+/// Returns the lower median of the wall clocks, but no less than `last_timestamp` and at most `max_downtime` more. A
+/// new cluster has no timestamp yet, and thus no upper limit.
 fn cold_start_time(
     readings: &mut [ClockReading],
     last_timestamp: Timestamp,
@@ -293,13 +321,13 @@ mod tests {
             "there is no estimate before the first ping"
         );
         clock.on_ping(Timestamp(10_000), after_base(&clock, 100));
-        // This one was 70 ms longer on its way.
+        // This ping was delayed by 70 ms more than the first.
         clock.on_ping(Timestamp(10_200), after_base(&clock, 370));
         assert_eq!(
             clock.estimate_at(after_base(&clock, 500)),
             Some(Timestamp(10_400))
         );
-        // A leader whose clock runs slower: after fifty samples nothing is left of the old ones.
+        // The leader's clock now runs 70 ms behind the first offset. After 50 more pings, that offset has expired.
         for step in 1..=50 {
             clock.on_ping(
                 Timestamp(10_200 + step * 100),
@@ -404,17 +432,17 @@ mod tests {
     #[test]
     fn a_cold_start_takes_the_lower_median_of_the_wall_clocks_within_bounds() {
         let hour = 3_600_000;
-        // Delays ran on while everything was off; one wild clock does not matter.
+        // The downtime counts toward delays, and the outlier is ignored.
         assert_eq!(
             cold_start(&[9 * hour, 5 * hour, 400 * hour], hour, DAY),
             (9 * hour, ClockStart::Cold { step_ms: 8 * hour })
         );
         assert_eq!(cold_start(&[9 * hour, 5 * hour], hour, DAY).0, 5 * hour);
-        // At most a day after the last entry …
+        // The jump is limited to a day after the last entry.
         assert_eq!(cold_start(&[100 * hour], hour, DAY).0, 25 * hour);
-        // … never before it …
+        // Time does not go back before the last entry.
         assert_eq!(cold_start(&[hour], 2 * hour, DAY).0, 2 * hour);
-        // … and an empty machine takes what it gets.
+        // A new cluster has no upper limit.
         assert_eq!(cold_start(&[100 * hour], 0, DAY).0, 100 * hour);
     }
 }

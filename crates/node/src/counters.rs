@@ -1,20 +1,20 @@
+//! The command and connection counters of `stats` that each node keeps locally.
+
 use trellis_wire::beanstalk::StatsCounter;
 
-/// What the front end of one run of a node counts. Never replicated; gathered from all nodes when
-/// a client asks.
-///
-/// Source: protocol 4.5 and 4.6; design 8.
+/// The counters of one node's process, or the sum of several. They are not replicated: `stats` collects them from all
+/// nodes (protocol 4.5 and 4.6, design 8).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Commands by [`Counted::index`].
+    /// The number of commands of each kind, indexed by [`StatsCounter::index`].
     pub commands: [u64; StatsCounter::ALL.len()],
-    /// Open connections.
+    /// The number of open connections.
     pub connections: u64,
-    /// Open connections that have put.
+    /// The number of open connections that have issued a put.
     pub producers: u64,
-    /// Open connections that have reserved.
+    /// The number of open connections that have issued a reserve.
     pub workers: u64,
-    /// Connections accepted since the node started.
+    /// The number of connections that have been accepted.
     pub connections_total: u64,
 }
 
@@ -25,7 +25,7 @@ impl Counters {
         }
     }
 
-    /// Adds another node's.
+    /// Adds the counters of another node or group.
     pub fn add(&mut self, other: &Self) {
         for (total, count) in self.commands.iter_mut().zip(other.commands) {
             *total = total.saturating_add(count);

@@ -1,8 +1,9 @@
 //! The rules by which a draining node disconnects its clients.
 //!
-//! The node executes no more reserves. It withholds their `TIMED_OUT`, because the client would only ask again, and
-//! closes a connection once it has no job and has been quiet for a while. A client that has a job must be able to send
-//! its next command, so it does get a reply. Plain connections and routers share these rules.
+//! The node *refuses* reserves: it does not execute them, and it withholds their `TIMED_OUT`, because the client would
+//! only retry. It closes a connection once the client has no reserved job and has been quiet for a while. A client that
+//! has a job, or has pipelined more commands, must be able to continue, so its reserve does get a reply. Plain sessions
+//! and routers share these rules.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +16,11 @@ use crate::{SessionReply, SessionRequest};
 /// The interval at which the rules are applied.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Longer than the gap between `use` and `put`, or between a `delete` and the command that follows it.
+/// How long a connection must be idle before it is closed. This exceeds the usual gap between `use` and `put`, or
+/// between a `delete` and the next command.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
-/// How long the reply to a reserve is delayed, so that a client that asks again does not spin.
+/// The longest delay of the reply to a refused reserve. The delay keeps a client that retries from spinning.
 const REPLY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Connections are closed at about this interval, so that they do not all reconnect at once.
@@ -29,15 +31,16 @@ const SPREAD_MAX: Duration = Duration::from_secs(8);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientDrain {
     pub(crate) started_at: Instant,
+    /// The period over which idle connections are closed.
     spread: Duration,
 }
 
-/// The state of one connection.
+/// What the drain needs to know about one connection.
 pub(crate) struct ConnectionActivity<'a> {
     pub(crate) id: ConnectionId,
-    /// The oldest unanswered call, if it is a reserve whose reply is withheld.
+    /// The oldest unanswered request, if it is a reserve whose reply is withheld.
     pub(crate) refused_reserve: Option<&'a SessionRequest>,
-    /// The number of unanswered calls, including that reserve.
+    /// The number of unanswered requests, including that reserve.
     pub(crate) unanswered: usize,
     pub(crate) has_jobs: bool,
     pub(crate) quiet_since: Instant,
@@ -69,6 +72,7 @@ impl ClientDrain {
         let quiet_for = now.saturating_duration_since(activity.quiet_since);
         let refused = activity.refused_reserve;
         if !activity.has_jobs && activity.unanswered == usize::from(refused.is_some()) {
+            // The low byte of the ID gives each connection a fixed position within the spread.
             let offset = self.spread * u32::from(activity.id.0 as u8) / u32::from(u8::MAX);
             return match quiet_for >= QUIET_PERIOD && now >= self.started_at + QUIET_PERIOD + offset
             {
@@ -83,7 +87,8 @@ impl ClientDrain {
     }
 }
 
-/// The reply to a refused reserve, and its delay. A pull without a timeout gets none, because its caller can cancel it.
+/// Returns the reply to a refused reserve, and its delay. A pull without a timeout gets none, because its caller can
+/// cancel it.
 fn refused_reserve_reply(request: &SessionRequest) -> Option<(SessionReply, Duration)> {
     let timed_out = |Seconds(timeout)| {
         let delay = Duration::from_secs(timeout.into()).min(REPLY_DELAY_MAX);
@@ -91,7 +96,7 @@ fn refused_reserve_reply(request: &SessionRequest) -> Option<(SessionReply, Dura
     };
     match (request, request.as_beanstalk()) {
         (_, Some(Request::ReserveWithTimeout(timeout))) => Some(timed_out(*timeout)),
-        // The only reply to `reserve` that is not a job. It asks the client to settle the jobs that it has.
+        // `reserve` cannot time out. `DEADLINE_SOON` asks the client to finish the jobs that it has.
         (_, Some(Request::Reserve)) => Some((SessionReply::DeadlineSoon, REPLY_DELAY_MAX)),
         (SessionRequest::Command(command), _) => match &**command {
             Command::Pull(pull) => pull.wait.map(timed_out),
@@ -105,7 +110,7 @@ fn refused_reserve_reply(request: &SessionRequest) -> Option<(SessionReply, Dura
 mod tests {
     use super::*;
 
-    /// The step of a connection that has been quiet since the drain began, `ms` later.
+    /// Returns the action, `ms` after the drain began, for a connection that has been quiet since then.
     fn action_after(
         reserve: Option<Request>,
         unanswered: usize,

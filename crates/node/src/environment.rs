@@ -1,3 +1,5 @@
+//! The network and wall clock of a node, which the simulation replaces.
+
 use std::{
     fmt,
     sync::Arc,
@@ -7,15 +9,14 @@ use std::{
 use trellis_consensus::Transport;
 use trellis_rpc::{Network, TcpNetwork};
 
-/// What surrounds a process, its disk apart: the operating system's in a cluster, made up in a
-/// simulation.
+/// A node's access to the outside world, apart from its disk. The default uses the operating system.
 #[derive(Clone)]
 pub struct Environment {
-    /// What carries bytes between nodes.
+    /// The network between nodes.
     pub network: Arc<dyn Network>,
     /// The machine's wall clock.
     pub wall_clock: WallClock,
-    /// What stands between Raft and its transport; usually nothing.
+    /// Wraps Raft's transport, so that tests can intercept its messages. The default returns it unchanged.
     pub wrap_transport: fn(Arc<dyn Transport>) -> Arc<dyn Transport>,
 }
 
@@ -29,24 +30,25 @@ impl Default for Environment {
     }
 }
 
-/// A machine's wall clock. Only a cold start of the whole cluster looks at it (design 4).
+/// A machine's wall clock. It affects cluster time only in a cold start of the whole cluster (design 4). Schedules, and
+/// the times in SQS attributes and webhook requests, also use it.
 #[derive(Clone)]
 pub struct WallClock(Arc<dyn Fn() -> u64 + Send + Sync>);
 
 impl WallClock {
-    /// One that tells what `ms` tells: milliseconds since 1970.
+    /// Creates a clock from a function that returns milliseconds since 1970.
     pub fn new(now_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self(Arc::new(now_ms))
     }
 
-    /// Milliseconds since 1970.
+    /// Returns the milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         (self.0)()
     }
 }
 
 impl Default for WallClock {
-    /// The operating system's.
+    /// Uses the system clock.
     fn default() -> Self {
         Self::new(|| {
             let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);

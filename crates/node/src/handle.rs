@@ -1,3 +1,5 @@
+//! [`ClusterHandle`], through which the rest of the process reads the node's status and runs administrative operations.
+
 use std::{sync::Arc, time::Duration};
 
 use tracing::{info, warn};
@@ -14,66 +16,66 @@ use crate::{
     groups::{self, GroupChange},
 };
 
-/// How often a change is passed on again when leadership moves in between.
+/// The maximum number of attempts at a membership change. Only a retryable error, such as a change of leader, leads to
+/// another attempt.
 const CHANGE_ATTEMPTS: usize = 5;
 
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// How often a leader that drains tries to hand over. A new leader knows nobody yet.
+/// How many times a draining leader tries to transfer leadership. A new leader needs a moment to learn which voters are
+/// reachable.
 const STEP_DOWN_ATTEMPTS: usize = 10;
 
 const STEP_DOWN_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// How long a snapshot that was asked for is waited for: a large state takes minutes.
+/// How long [`ClusterHandle::snapshot_and_wait`] waits. A snapshot of a large state can take longer.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(45);
 
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long stopping Raft may take.
+/// How long [`ClusterHandle::stop`] waits for Raft to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The node as an operator sees it: how it is, and what can be changed. Cheap to clone.
+/// The operator's interface to a node: health, status, membership changes and shutdown. Clones are cheap and share one
+/// context.
 #[derive(Clone, Debug)]
 pub struct ClusterHandle(pub(crate) Arc<ClusterContext>);
 
 impl ClusterHandle {
-    /// How this node is, for probes. Quick; may be asked from any thread.
+    /// Runs the checks for the liveness and readiness probes. It does no I/O and can be called from any thread.
     pub fn health(&self) -> Health {
         checks::health(&self.0)
     }
 
-    /// How this node and its cluster are.
+    /// Returns the status of this node and its view of the cluster.
     pub fn status(&self) -> Status {
         status::status(&self.0)
     }
 
-    /// The name of the cluster that this node belongs to. One that was restored or recovered has another than before.
+    /// Returns the ID of the cluster that this node is bound to. A restore or recovery creates a cluster with a new ID.
     pub fn cluster_id(&self) -> Option<String> {
         self.0.cluster().map(|cluster| cluster.to_string())
     }
 
-    /// Resolves when this node has to stop for good; the text says why and what to do.
+    /// Resolves when this node must stop. The error's message tells the operator why, and what to do.
     pub async fn stopped(&self) -> FatalError {
         self.0.stopped().await
     }
 
-    /// Invites the waiting node whose peer port is at `address`; it then joins by itself.
-    ///
-    /// # Errors
-    ///
-    /// Why not, and what to do.
+    /// Invites the node whose peer port is at `address`, which must not be in a cluster yet. That node then asks to
+    /// join.
     pub async fn add_member(&self, address: &str) -> Result<String, AdminError> {
         self.submit_change(Change::Add(address.to_owned())).await
     }
 
-    /// Removes the member of that name or id for ever.
+    /// Permanently removes the member with this name or ID.
     ///
     /// # Errors
     ///
-    /// Why not, and what to do: among others if too few would be present without it, or, unless
-    /// `force`, if two voters would be left.
+    /// The leader refuses, for example, if no majority of the remaining voters is live. Without `force`, it also
+    /// refuses to remove a live voter if that leaves two voters.
     pub async fn remove_member(&self, name_or_id: &str, force: bool) -> Result<String, AdminError> {
-        // By its id: when it is asked again, its name may already mean the one that replaces it.
+        // Send the ID if it is known, because by the time of a retry the name may refer to the member's replacement.
         let membership = self.0.membership();
         let member = membership_plan::find_member(&membership, name_or_id);
         let member = member.map_or_else(|| name_or_id.to_owned(), |member| member.id.to_string());
@@ -84,11 +86,8 @@ impl ClusterHandle {
         .await
     }
 
-    /// Hands leadership to the member of that name or id, or to the most advanced voter.
-    ///
-    /// # Errors
-    ///
-    /// Why not, and what to do.
+    /// Transfers leadership to the member with this name or ID or, without one, to the reachable voter with the least
+    /// lag.
     pub async fn transfer_leader(&self, name_or_id: Option<&str>) -> Result<String, AdminError> {
         self.submit_change(Change::TransferLeader(
             name_or_id.unwrap_or_default().to_owned(),
@@ -96,25 +95,17 @@ impl ClusterHandle {
         .await
     }
 
-    /// Which groups there are, and who owns which tubes.
+    /// Lists the groups, and the rules that assign tubes to them.
     pub fn groups(&self) -> GroupsOverview {
         groups::overview(&self.0)
     }
 
-    /// Takes the new cluster behind a peer address in as another group.
-    ///
-    /// # Errors
-    ///
-    /// Why not, and what to do.
+    /// Adds the new cluster at the peer address `address` as another group.
     pub async fn add_group(&self, address: &str) -> Result<String, AdminError> {
         groups::submit_change(&self.0, GroupChange::Add(address.to_owned())).await
     }
 
-    /// Takes the cluster behind a peer address, a restored copy of a group, in that one's place.
-    ///
-    /// # Errors
-    ///
-    /// Why not, and what to do.
+    /// Replaces group `number` with the cluster at the peer address `address`, which is a restored copy of that group.
     pub async fn replace_group(&self, number: u16, address: &str) -> Result<String, AdminError> {
         let replace = pb::group_change_request::Replace {
             number: number.into(),
@@ -124,20 +115,16 @@ impl ClusterHandle {
     }
 
     /// Removes an empty group that owns no tubes.
-    ///
-    /// # Errors
-    ///
-    /// Why not, and what to do.
     pub async fn remove_group(&self, number: u16) -> Result<String, AdminError> {
         groups::submit_change(&self.0, GroupChange::Remove(number.into())).await
     }
 
-    /// Gives tubes, named or by the beginning of their names and `*`, to one of these groups. Without groups
-    /// the pattern is taken back.
+    /// Assigns each tube that matches `pattern` to one of `groups`. A pattern is a tube name, or a prefix followed by
+    /// `*`. If `groups` is empty, the pattern's rule is removed.
     ///
     /// # Errors
     ///
-    /// Why not, and what to do: among others if they have jobs elsewhere.
+    /// Fails, for example, if a matching tube has jobs in another group.
     pub async fn place_tubes(&self, pattern: &str, groups: &[u16]) -> Result<String, AdminError> {
         let placement = pb::group_change_request::Place {
             pattern: pattern.to_owned(),
@@ -146,7 +133,7 @@ impl ClusterHandle {
         groups::submit_change(&self.0, GroupChange::Place(placement)).await
     }
 
-    /// Any node takes a change and passes it on to the leader, again when that moves meanwhile.
+    /// Executes the change or forwards it to the leader, with up to [`CHANGE_ATTEMPTS`] attempts.
     async fn submit_change(&self, change: Change) -> Result<String, AdminError> {
         let mut last_error = AdminError {
             reason: "not attempted".to_owned(),
@@ -183,11 +170,11 @@ impl ClusterHandle {
         Err(last_error)
     }
 
-    /// Forgets the cluster that this node has bound itself to. Only while it has no log entry.
+    /// Clears this node's binding to a cluster, so that it can bootstrap or join another one.
     ///
     /// # Errors
     ///
-    /// Why not, and what to do.
+    /// Fails if the node is not bound, already has a log entry, or cannot write to its disk.
     pub async fn unbind(&self) -> Result<String, AdminError> {
         let context = &self.0;
         let _guard = context.bind_lock.lock().await;
@@ -211,18 +198,18 @@ impl ClusterHandle {
         context.peer_identity().set_cluster(ClusterId::NONE);
         info!(%cluster, "unbound");
         if !matches!(*context.stage.borrow(), Stage::Bootstrapping(_)) {
-            // It may have voted in the name of that cluster: only a fresh start is clean.
+            // The node may already have voted in that cluster, so it must restart before it enters another.
             context.stop(FatalError::Unbound);
         }
         context.bound_or_invited.notify_one();
         Ok(format!("unbound from cluster {cluster}"))
     }
 
-    /// Takes a snapshot soon, whatever the log's size.
+    /// Triggers a snapshot regardless of the log's size, and returns without waiting for it.
     ///
     /// # Errors
     ///
-    /// That the node is starting, or part of no cluster yet.
+    /// Fails if the node is starting or is not part of a cluster yet.
     pub async fn trigger_snapshot(&self) -> Result<String, AdminError> {
         let consensus = self.consensus_with_log()?;
         consensus.trigger_snapshot().await;
@@ -239,7 +226,8 @@ impl ClusterHandle {
         })
     }
 
-    /// Raft, once there is a state to speak of: a node that still forms has none.
+    /// Returns the consensus handle if the node has a log. A node that is still bootstrapping has no state to read or
+    /// save.
     fn consensus_with_log(&self) -> Result<&Consensus, AdminError> {
         let consensus = self.consensus()?;
         if self.0.has_log() {
@@ -251,12 +239,12 @@ impl ClusterHandle {
         })
     }
 
-    /// Looks at the replicated state between two entries, when all that is answered from the last one has
-    /// been. Short: applies wait.
+    /// Runs `read` on the state machine between two entries, after the replies to the last entry have been produced. It
+    /// blocks `apply`, so it must be quick.
     ///
     /// # Errors
     ///
-    /// That the node is starting, stopping, or part of no cluster yet.
+    /// Fails if the node is starting, stopping, or not part of a cluster yet.
     pub async fn between_entries<R: Send + 'static>(
         &self,
         read: impl FnOnce(&Machine) -> R + Send + 'static,
@@ -268,11 +256,12 @@ impl ClusterHandle {
         })
     }
 
-    /// The same, and waits for it, within a bound.
+    /// Triggers a snapshot and waits up to `SNAPSHOT_TIMEOUT` for it. A timeout is not an error: the message then says
+    /// that the snapshot is still being written.
     ///
     /// # Errors
     ///
-    /// That the node is starting, or part of no cluster yet.
+    /// Fails if the node is starting or is not part of a cluster yet.
     pub async fn snapshot_and_wait(&self) -> Result<String, AdminError> {
         let consensus = self.consensus_with_log()?;
         let target_index = consensus.metrics().applied.unwrap_or_default();
@@ -294,11 +283,11 @@ impl ClusterHandle {
         }
     }
 
-    /// Makes this node ready to be stopped: not ready any more, leadership handed to a level voter,
-    /// doors closed in good order. Bounded. Raft goes on, so that the cluster misses no vote
-    /// before the process ends.
+    /// Prepares the node for shutdown in bounded time. It reports itself as not ready, transfers leadership if it can,
+    /// and closes its client listeners and sessions.
     ///
-    /// Clients of other nodes see nothing of it.
+    /// Raft keeps running, so the cluster has this node's vote until the process exits. Clients of other nodes stay
+    /// connected.
     pub async fn drain(&self) {
         let context = &self.0;
         context.draining.send_replace(true);
@@ -312,7 +301,8 @@ impl ClusterHandle {
         info!("drained");
     }
 
-    /// Hands leadership over, tried for a bounded time; not at all where nobody could take it.
+    /// Transfers leadership, with up to [`STEP_DOWN_ATTEMPTS`] attempts. Does nothing if this node is not the leader or
+    /// is the only voter.
     pub(super) async fn step_down(&self) {
         let context = &self.0;
         let has_other_voters = context.membership().all_voters().len() > 1;
@@ -332,7 +322,7 @@ impl ClusterHandle {
         }
     }
 
-    /// Stops Raft: the last thing to do before storage is closed. Bounded.
+    /// Shuts Raft down, waiting up to `SHUTDOWN_TIMEOUT`. This is the last step before storage is closed.
     pub async fn stop(&self) {
         if let Some(consensus) = self.0.consensus.get()
             && tokio::time::timeout(SHUTDOWN_TIMEOUT, consensus.shutdown())
@@ -343,19 +333,19 @@ impl ClusterHandle {
         }
     }
 
-    /// Whether this node has taken part in its cluster since its start.
+    /// Whether this process has passed the hello handshake and started Raft.
     pub fn has_participated(&self) -> bool {
         self.0
             .has_participated
             .load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Whether a drain has begun.
+    /// Whether a drain has started.
     pub fn is_draining(&self) -> bool {
         *self.0.draining.borrow()
     }
 
-    /// How often two replicas were found not to be equal at one index, since the start.
+    /// The number of digest mismatches between replicas that this process has found.
     pub fn digest_mismatches(&self) -> u64 {
         self.0
             .digest_mismatches

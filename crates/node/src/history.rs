@@ -1,4 +1,4 @@
-//! Reads the records of message history (docs/adr/0019). All methods may block.
+//! Reads the records of the message history (ADR 0019). The scans may block on disk I/O.
 
 use std::io;
 
@@ -14,24 +14,24 @@ use trellis_types::JobId;
 
 use crate::DataPlane;
 
-/// Message IDs start at 1, so this sorts after all records.
+/// The end of a scan. Records sort by descending message ID and IDs start at 1, so this comes after all of them.
 const END: RecordId = RecordId::first_of(JobId(0));
 
-/// The history of this node's group.
+/// A reader of the message history of this node's group.
 pub struct MessageHistory(Box<dyn HistorySource>);
 
-/// A record as it was read.
+/// A history record with its location and body.
 #[derive(Clone, Debug)]
 pub struct StoredRecord {
-    /// The number of its segment.
+    /// The number of the history segment that contains the record.
     pub segment: u64,
-    /// Its position in that segment.
+    /// The record's position in that segment.
     pub position: u64,
-    /// The record.
+    /// The decoded record.
     pub record: HistoryRecord,
     /// Empty unless the record keeps a body.
     pub body: Bytes,
-    /// The metadata that was stored behind the body.
+    /// The metadata that was stored after the body (design 16.8).
     pub trailer: Bytes,
 }
 
@@ -42,15 +42,15 @@ impl StoredRecord {
         exit.is_some_and(|exit| !matches!(exit.reason, ExitReason::Moved(_)))
     }
 
-    /// Orders the records of a queue by time.
+    /// Returns a key that orders the records of a queue by time.
     pub fn sort_key(&self) -> (u64, u64) {
         (self.segment, self.position)
     }
 }
 
 impl DataPlane {
-    /// Reads the state between two entries, and returns a reader of all records up to that point. Returns `None` if
-    /// this node is not running.
+    /// Calls `read` on the state machine between two entries, and returns its result with a reader of the history up to
+    /// that point. Returns `None` if this node is not running.
     pub async fn read_with_history<R: Send + 'static>(
         &self,
         read: impl FnOnce(&Machine) -> R + Send + 'static,
@@ -63,12 +63,8 @@ impl DataPlane {
 }
 
 impl MessageHistory {
-    /// Visits the records of a segment from `from` on, highest message ID first, until `visit` returns false. With a
-    /// term, it visits only the exits that are indexed under it.
-    ///
-    /// # Errors
-    ///
-    /// The records cannot be read.
+    /// Visits the records of a segment, starting at `from` and in descending order of message ID, until `visit` returns
+    /// false. With `index_term`, it visits only the exit records that are indexed under that term.
     pub fn scan(
         &self,
         segment: u64,
@@ -80,10 +76,6 @@ impl MessageHistory {
     }
 
     /// Visits the records of one message in a segment, newest first, until `visit` returns false.
-    ///
-    /// # Errors
-    ///
-    /// The records cannot be read.
     pub fn scan_message(
         &self,
         segment: u64,
@@ -109,6 +101,7 @@ impl MessageHistory {
             let id = RecordId::from_key(key).ok_or(io::ErrorKind::InvalidData)?;
             let mut wants_more = true;
             if index_term.is_some() {
+                // The key of an index row identifies the record, which needs a second lookup.
                 self.scan_range(segment, None, (id, end_of_message(id.job)), &mut |stored| {
                     wants_more = visit(stored);
                     false
@@ -143,7 +136,7 @@ impl MessageHistory {
     }
 }
 
-/// Sorts after all records of a message.
+/// Returns an ID that sorts after all records of the message.
 fn end_of_message(job: JobId) -> RecordId {
     RecordId::first_of(JobId(job.0.saturating_sub(1)))
 }

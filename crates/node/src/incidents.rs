@@ -1,26 +1,29 @@
-//! Incidents are faults that only one node can see. Leaders learn of them from its pongs and probe replies
-//! (docs/adr/0015).
+//! Incidents: faults that only one node can observe, such as a pull whose reply was lost. A delivery that an incident
+//! may have affected does not count against its message (ADR 0015). Leaders learn of incidents from the node's replies
+//! to pings and probes.
 //!
-//! A node counts all its incidents, which is all that earlier releases read. It also numbers those that concern one
-//! queue, and reports the latest number of each recent queue. Each observer remembers the counts that it has seen, so
-//! the node keeps no state about its observers.
+//! A node reports its total number of incidents, which is all that earlier releases read. It also numbers the incidents
+//! that concern a single queue, and reports the latest number of each recently affected queue. Each leader compares a
+//! report with the previous one ([`IncidentCursor`]), so the node keeps no state about who reads its reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_rpc::pb;
 use trellis_types::TubeName;
 
-/// The most queues in a report. If more have incidents between two reports, all queues are taken to be affected.
+/// The maximum number of queues in a report. If more have incidents between two reports, all queues are treated as
+/// affected.
 const RECENT_QUEUES_MAX: usize = 32;
 
 /// The incidents of this node.
 #[derive(Debug, Default)]
 pub(crate) struct Incidents {
     total: u64,
+    /// The number of incidents that concerned a single queue. They are included in `total`.
     queue_count: u64,
-    /// For each queue, the value of `of_queues` after its latest incident.
+    /// For each recently affected queue, the value of `queue_count` after its latest incident.
     recent: BTreeMap<TubeName, u64>,
-    /// The highest value that was removed from `recent`.
+    /// The highest value that was evicted from `recent`.
     last_evicted: u64,
 }
 
@@ -57,14 +60,14 @@ impl Incidents {
     }
 }
 
-/// The incidents of a node, as it reports them.
+/// A node's incident counts, as it sends them in replies to pings and probes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IncidentReport {
     pub(crate) total: u64,
     pub(crate) queues: Option<pb::QueueIncidents>,
 }
 
-/// What an observer has seen of one node's incidents.
+/// The counts in the previous report of one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct IncidentCursor {
     total: u64,
@@ -80,6 +83,8 @@ impl IncidentCursor {
             queue_count: queues.count,
         };
         let previous = std::mem::replace(self, current);
+        // All queues are affected by a general incident, by a counter that went back, and by an incident whose queue
+        // was evicted before this cursor saw it.
         faults.cluster |= current.cluster_count() != previous.cluster_count()
             || current.queue_count < previous.queue_count
             || queues.last_evicted > previous.queue_count;
@@ -91,17 +96,18 @@ impl IncidentCursor {
         faults.queues.extend(names);
     }
 
+    /// Returns the number of incidents that may have affected any queue.
     fn cluster_count(self) -> u64 {
         self.total.wrapping_sub(self.queue_count)
     }
 }
 
-/// The deliveries that faults may have affected.
+/// The queues whose deliveries may have been affected by faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Faults {
-    /// Those of all queues.
+    /// Whether all queues are affected.
     pub(crate) cluster: bool,
-    /// Those of these queues, which may belong to other groups.
+    /// Individual queues that are affected. They may belong to other groups.
     pub(crate) queues: BTreeSet<TubeName>,
 }
 

@@ -1,10 +1,14 @@
-//! Layer 4: the core of a node. It implements sessions, batching, forwarding, cluster time, ticks, leases, reads,
-//! cluster-wide statistics and membership.
+//! Layer 4: a node of the cluster. It turns the requests of client sessions into log entries, and applied entries into
+//! replies.
+//!
+//! [`boot()`] returns a [`Node`], which has two halves. The [`DataPlane`] serves clients: sessions, batching,
+//! forwarding to the leader, cluster time, leases, reads and statistics. The [`ClusterHandle`] covers bootstrap,
+//! membership, health and maintenance.
 //!
 //! This crate does not parse client protocols, define disk formats or decide what happens to a job; those belong to the
-//! frontends, the store and the state machine. Complex logic is written as state machines without I/O: `origin`
-//! (sessions and their batches), `leader::Merger`, `leader::Presence` and [`Clocks`]. The surrounding tasks poll them
-//! and perform the I/O.
+//! frontends, the store and the state machine. Complex logic is written as state machines without I/O, such as
+//! `SessionTable`, `ProposalBatcher`, `LivenessTracker` and `Router`. The surrounding tasks drive them and perform the
+//! I/O.
 //!
 //! See design 4 to 9, 11, 12, 14.
 
@@ -69,8 +73,8 @@ pub use session_handle::Session;
 pub use settings::{KeepReservations, NodeSettings, ReadConsistency};
 pub use trellis_consensus::{PinnedBody, blocking};
 
-/// The two state machines of a node as values, for a search over everything that may happen to
-/// them. Only with the feature `model`, which no product build has.
+/// Exposes the session table, the proposal batcher and the delivery leases to the model checker. Product builds do not
+/// enable the feature `model`.
 #[cfg(feature = "model")]
 pub mod model {
     pub use crate::{
@@ -82,18 +86,18 @@ pub mod model {
 pub(crate) use budget::Budget;
 pub(crate) use reply_queue::ReplyQueue;
 
-/// This process' monotonic clock; a test may wind it by tokio's. Nothing here reads another one.
+/// Reads the monotonic clock through tokio, so that tests can pause and advance it.
 pub(crate) fn now() -> std::time::Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// How long ago `moment` was, on that clock.
+/// Returns the monotonic time that has passed since `earlier`.
 pub(crate) fn since(earlier: std::time::Instant) -> std::time::Duration {
     now().saturating_duration_since(earlier)
 }
 
-/// Whether others are at work at `now`, if something of theirs was seen last at `seen`. What is long
-/// rests for them between its portions.
+/// Whether other client work was seen within the last 500 ms. Long operations, such as a large kick or a backlog of
+/// timers, are throttled only in that case.
 pub(crate) fn is_other_work_recent(
     last_other_work: Option<std::time::Instant>,
     now: std::time::Instant,

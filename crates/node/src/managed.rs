@@ -1,4 +1,4 @@
-//! Typed commands for the managed queues of this group. Each payload has its own reply type.
+//! Typed commands for the managed queues of this group. Each command type has its own reply type.
 
 use std::io;
 
@@ -15,19 +15,19 @@ use trellis_types::{Seconds, TubeName};
 
 use crate::{DataPlane, DeliveredMessage, SessionReply, SubmitError, Worker, membership};
 
-/// Why a command did not succeed.
+/// The reason why a managed command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    /// The state machine refused it. Nothing changed.
+    /// The state machine rejected the command, and nothing changed.
     #[error("refused: {0:?}")]
     Refused(QueueError),
-    /// The cluster did not reply.
+    /// The command ended without a reply from the state machine.
     #[error(transparent)]
     Submit(#[from] SubmitError),
     /// The cluster cannot reach the feature level that the command requires.
     #[error("{}", .0.reason)]
     FeatureLevel(membership::AdminError),
-    /// This node accepts no new messages (SIGUSR1).
+    /// This node is in drain mode (SIGUSR1) and accepts no new messages.
     #[error("this node is draining")]
     Draining,
     /// The reply does not belong to this kind of command, which is a bug.
@@ -47,18 +47,18 @@ impl From<membership::AdminError> for CommandError {
     }
 }
 
-/// The payload of a command.
+/// A command for a managed queue, together with the type of its reply.
 pub trait ManagedCommand {
     /// The result of a successful command.
     type Reply;
 
-    /// The command that goes into the log.
+    /// Converts this into the command that goes into the log.
     fn into_command(self) -> Command;
 
-    /// Extracts the reply; `None` if the answer is of another kind.
+    /// Extracts the typed reply. Returns `None` if `reply` is of another kind.
     fn reply(reply: SessionReply) -> Option<Self::Reply>;
 
-    /// Interprets the outcome of [`Self::into_command`].
+    /// Converts the result of submitting the command into its typed reply or an error.
     fn result(reply: Result<SessionReply, SubmitError>) -> Result<Self::Reply, CommandError> {
         let reply = reply?;
         if let SessionReply::Managed(managed) = &reply
@@ -144,23 +144,24 @@ impl ManagedCommand for PauseTube {
 }
 
 impl DataPlane {
-    /// Executes one command. Dropping the future cancels a pull, as for [`Self::ask`].
+    /// Executes one command. Dropping the future cancels a pull, as with [`Self::submit`].
     pub async fn execute<C: ManagedCommand>(&self, command: C) -> Result<C::Reply, CommandError> {
         C::result(self.submit(command.into_command()).await)
     }
 }
 
-/// The outcome of [`Worker::pull`], with the worker unless its session has ended.
+/// The result of [`Worker::pull`]. The worker is `None` if the pull was canceled and the cancellation failed.
 pub type PullOutcome = (Option<Worker>, Result<Vec<DeliveredMessage>, CommandError>);
 
 impl Worker {
-    /// Waits for messages until `cancel` resolves. Messages that arrive at that moment are still returned.
+    /// Waits for messages until `cancel` resolves. Messages that are assigned before the cancellation takes effect are
+    /// still returned.
     pub async fn pull(self, pull: PullCommand, cancel: impl Future<Output = ()>) -> PullOutcome {
         let (worker, reply) = self.submit_cancelable(pull.into_command(), cancel).await;
         (worker, PullCommand::result(reply))
     }
 
-    /// Settles deliveries in this session.
+    /// Settles deliveries in this worker's session.
     pub async fn settle(
         &mut self,
         settle: SettleCommand,

@@ -1,3 +1,5 @@
+//! Prometheus histograms of commit latency and entry size.
+
 use std::time::Duration;
 
 use prometheus_client::{
@@ -6,13 +8,13 @@ use prometheus_client::{
 };
 use trellis_queue::{BatchStatus, Event};
 
-/// What a node tells the operator of the way of its commands. Cloning shares the histograms.
+/// The histograms of the write path. Clones share them.
 #[derive(Clone, Debug)]
 pub struct NodeMetrics {
-    /// Seconds from when the oldest command of a batch of this node could first be submitted to
-    /// when this node had applied it.
+    /// For each batch of this node, the time from when its oldest command could first be submitted until this node
+    /// applied it.
     pub commit_seconds: Histogram,
-    /// Commands, of all nodes, that one log entry carried out; entries without any left out.
+    /// The number of client commands, from all nodes, in each applied entry. Entries without any are not counted.
     pub commands_per_entry: Histogram,
 }
 
@@ -26,7 +28,7 @@ impl Default for NodeMetrics {
 }
 
 impl NodeMetrics {
-    /// Adds everything to `registry`.
+    /// Adds the histograms to `registry`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register_with_unit(
             "commit",

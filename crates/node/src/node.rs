@@ -1,10 +1,12 @@
+//! The handle through which the frontends and the binary use a running node.
+
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
 use crate::{ClusterHandle, DataPlane, OpenSessionError, ReplySink, ServingState, Session};
 
-/// A node as its doors see it. Cheap to clone.
+/// A handle to a running node. Cloning it is cheap.
 #[derive(Clone)]
 pub struct Node {
     data_plane: DataPlane,
@@ -19,36 +21,34 @@ impl Node {
         }
     }
 
-    /// Whether clients are served: doors listen only while it is `Open`.
+    /// Watches whether this node serves clients. The beanstalkd frontend listens only while it does.
     pub fn serving_state(&self) -> watch::Receiver<ServingState> {
         self.data_plane.serving_state()
     }
 
-    /// Whether the door that clients come through is open: while it is not, the node is not ready.
+    /// Records whether the beanstalkd frontend has opened its listeners. The node does not report itself as ready while
+    /// this is false.
     pub fn set_listening(&self, is_listening: bool) {
         self.data_plane.set_listening(is_listening);
     }
 
-    /// A new client.
-    ///
-    /// # Errors
-    ///
-    /// [`Refused`]: the node does not serve, or has as many clients as it may have.
+    /// Opens a session for a beanstalkd connection, whose replies go to `sink`. Fails if the node is not serving
+    /// clients or has reached its connection limit.
     pub fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, OpenSessionError> {
         self.data_plane.connect(sink)
     }
 
-    /// Whether puts of this node's clients get `DRAINING` (SIGUSR1).
+    /// Enables or disables drain mode (SIGUSR1), in which this node replies `DRAINING` to puts.
     pub fn drain_puts(&self, enabled: bool) {
         self.data_plane.drain_puts(enabled);
     }
 
-    /// Sessions, origin and leading.
+    /// Returns the half of the node that executes client commands and reads.
     pub fn data_plane(&self) -> &DataPlane {
         &self.data_plane
     }
 
-    /// How this node is, and what can be changed in its cluster.
+    /// Returns the half of the node that reports its status and changes the membership.
     pub fn cluster(&self) -> &ClusterHandle {
         &self.cluster
     }

@@ -1,3 +1,5 @@
+//! The RPCs that the data plane makes to other nodes, and their gRPC implementation.
+
 use std::collections::HashMap;
 
 use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
@@ -12,9 +14,9 @@ use trellis_rpc::{
 };
 use trellis_types::{NodeId, SessionId};
 
-/// What a core asks of other nodes. Over gRPC in a cluster, in-process in tests.
+/// The data plane's RPCs to other nodes. A cluster uses gRPC; tests can call other nodes in-process.
 pub trait PeerCalls: Send + Sync + 'static {
-    /// Opens a stream of batches and pings to `leader`.
+    /// Opens a forward stream to `leader`, which carries batches up and pings down.
     #[allow(clippy::type_complexity)]
     fn forward(
         &self,
@@ -22,10 +24,10 @@ pub trait PeerCalls: Send + Sync + 'static {
         upstream: mpsc::Receiver<pb::ForwardUpstream>,
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::ForwardDownstream, Status>>, Status>>;
 
-    /// Asks `leader` from which index on state may be read.
+    /// Requests a read index from `leader`.
     fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>>;
 
-    /// Opens the stream that this node's clients share to the node of another group at `address`.
+    /// Opens a link to the node of another group at `address`. The sessions of this node's clients share that stream.
     #[allow(clippy::type_complexity)]
     fn open_link(
         &self,
@@ -41,30 +43,31 @@ pub trait PeerCalls: Send + Sync + 'static {
         })
     }
 
-    /// Asks `node` for what its front end counts.
+    /// Requests the connection and command counters of `node`, for `stats`.
     fn fetch_counters(
         &self,
         node: NodeId,
         request: pb::CensusRequest,
     ) -> BoxFuture<'static, Result<pb::CensusReply, Status>>;
 
-    /// Asks the node of a session whether it still has it.
+    /// Asks the node that owns `session` whether the session is still open.
     fn has_session(
         &self,
         session: SessionId,
     ) -> BoxFuture<'static, Result<pb::HasSessionReply, Status>>;
 }
 
-/// The peers of a real cluster, at the addresses that the membership names.
+/// Implements [`PeerCalls`] over gRPC, with member addresses from the Raft membership.
 pub struct GrpcPeers {
     peers: Peers,
     consensus: Consensus,
-    /// To nodes of other groups, by address: all legs share one.
+    /// The channels to nodes of other groups, by address. They are cached, so that all links to one address share a
+    /// channel.
     link_channels: Mutex<HashMap<String, PeerChannel>>,
 }
 
 impl GrpcPeers {
-    /// Reaches the members of `consensus` over `peers`.
+    /// Creates a client that reaches the members of `consensus` through `peers`.
     pub fn new(peers: Peers, consensus: Consensus) -> Self {
         Self {
             peers,

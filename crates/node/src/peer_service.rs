@@ -1,3 +1,6 @@
+//! The gRPC service `Peer`. It handles the membership calls between nodes, and passes forward streams, read index
+//! requests and statistics on to the data plane.
+
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
@@ -15,8 +18,8 @@ use crate::membership::{
 };
 use crate::upkeep::reports;
 
-/// Methods that a node answers whoever asks and for whomever: they are how nodes get to know
-/// each other. Their handlers look at cluster and id themselves.
+/// The methods that accept any cluster ID and any target node ID. Nodes use them before they share a cluster, or across
+/// groups, so their handlers check the caller themselves.
 pub(crate) const ANY_CLUSTER_METHODS: &[&str] = &[
     "/trellis.v1.Peer/Hello",
     "/trellis.v1.Peer/Bind",
@@ -29,11 +32,12 @@ pub(crate) const ANY_CLUSTER_METHODS: &[&str] = &[
     "/trellis.v1.Link/Probe",
 ];
 
-/// Methods of the own cluster that may come without knowing this node's id.
+/// The methods that accept any target node ID, but only from this cluster. Their callers may know only this node's
+/// address.
 pub(crate) const ANY_TARGET_METHODS: &[&str] =
     &["/trellis.v1.Peer/Join", "/trellis.v1.Peer/Change"];
 
-/// The one `Peer` service of a node: membership answers here, the rest is the core's.
+/// Implements the `Peer` service for both halves of the node.
 pub(crate) struct PeerService {
     context: Arc<ClusterContext>,
 }
@@ -52,7 +56,8 @@ impl PeerService {
         data_plane.ok_or_else(|| Status::unavailable("this node is still starting"))
     }
 
-    /// What others must be told that the asker's disk holds at least.
+    /// Returns the highest epoch, term and synced index that `caller` is known to have reached. A caller whose disk has
+    /// less was started from a stale data directory (design 12.5).
     fn durable_progress(&self, caller: NodeId) -> DurableProgress {
         let mut progress = self.context.member_table.durable_progress(caller);
         if let Some(consensus) = self.context.consensus.get() {
@@ -63,7 +68,8 @@ impl PeerService {
         progress
     }
 
-    /// Whether the asker's id is out of the cluster for ever.
+    /// Whether the caller's ID has been removed from the cluster for good. `caller_membership_index` is the log index
+    /// of the latest membership that the caller knows.
     fn is_removed(&self, caller: NodeId, caller_membership_index: Option<u64>) -> bool {
         let Some(consensus) = self.context.consensus.get() else {
             return false;
@@ -71,7 +77,7 @@ impl PeerService {
         if self.context.applied_info.is_retired(caller) {
             return true;
         }
-        // It was a member once, and what a majority agreed on since does not name it.
+        // The caller was also removed if a committed membership is newer than its own and does not include it.
         let membership = consensus.membership();
         let is_committed = membership
             .position
@@ -129,7 +135,8 @@ impl Peer for PeerService {
             let boot_id = BootId(request.boot_id);
             duplicate = duplicate::find_duplicate(context, caller, boot_id, &request.address).await;
             if duplicate.is_some() && boot_id == BootId::UNKNOWN {
-                // What an older version understands: that its folder is an old copy.
+                // An older version sends no boot ID and does not understand reports of duplicates. A higher epoch makes
+                // it stop too, because it then considers its data directory stale.
                 progress.epoch.0 += 1;
             }
             if duplicate.is_none()
@@ -220,7 +227,7 @@ impl Peer for PeerService {
                  {name}"
             )),
             _ => {
-                // At most as many as one message holds, and only the newest invitation counts.
+                // Only the latest invitation is kept, so the size of one message bounds this list.
                 *context.invited_via.lock() = request.via;
                 context.bound_or_invited.notify_one();
                 None
@@ -277,6 +284,8 @@ impl Peer for PeerService {
         &self,
         _: Request<pb::LifelineRequest>,
     ) -> Result<Response<Self::LifelineStream>, Status> {
+        // The stream never yields. Its caller only waits for it to break, which shows that this process has ended
+        // (design 14.2).
         Ok(Response::new(Box::pin(futures::stream::pending())))
     }
 
@@ -295,7 +304,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::ForwardUpstream>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        // Batches are taken of the origins of who sends them only.
+        // A node may send only the batches of its own incarnations, so the sender must be known.
         let from = sender_node(request.metadata()).ok_or_else(|| {
             Status::unauthenticated("the batch stream does not identify its sender")
         })?;

@@ -1,25 +1,26 @@
-//! Totals and time histograms of the managed queues. Every node applies every entry, so each measures the whole group.
+//! Event totals and latency histograms of the managed queues. Every node applies every entry, so each one measures the
+//! whole group.
 
 use std::collections::BTreeMap;
 
 use trellis_queue::{Machine, Timing, TimingKind, TubeId, managed::Totals};
 use trellis_types::Timestamp;
 
-/// The upper bounds of the buckets in milliseconds. A last bucket has no bound.
+/// The upper bounds of the histogram buckets, in milliseconds. One further bucket holds all larger values.
 pub const BUCKET_BOUNDS_MS: [u64; 16] = [
     10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 60_000, 300_000, 900_000,
     3_600_000, 21_600_000,
 ];
 
-/// Recent times are those of the current period and the one before it.
+/// The length of a period. Recent durations are those of the current period and the previous one.
 const PERIOD_MS: u64 = 5 * 60_000;
 
-/// A distribution of times.
+/// A histogram of durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// The number of times in each bucket; not cumulative.
+    /// The number of durations in each bucket. The counts are not cumulative.
     pub buckets: [u64; BUCKET_BOUNDS_MS.len() + 1],
-    /// Their sum.
+    /// The sum of all durations.
     pub sum_ms: u64,
     max_ms: u64,
 }
@@ -39,12 +40,12 @@ impl Histogram {
         self.max_ms = self.max_ms.max(other.max_ms);
     }
 
-    /// The number of times.
+    /// Returns the number of recorded durations.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 
-    /// Estimates a percentile by interpolating within its bucket. Returns `None` if there are no times.
+    /// Estimates a percentile by interpolating within its bucket. Returns `None` if the histogram is empty.
     pub fn percentile_ms(&self, percent: u64) -> Option<u64> {
         let mut rank = (self.count() * percent).div_ceil(100).max(1);
         let mut lower = 0;
@@ -60,7 +61,7 @@ impl Histogram {
     }
 }
 
-/// Wait and run times.
+/// How long messages waited for a worker, and how long the workers took.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
     /// See [`TimingKind::Wait`].
@@ -81,22 +82,22 @@ impl Times {
 #[derive(Debug, Default)]
 struct QueueTimes {
     total: Times,
-    /// The period of `recent[1]`.
+    /// The number of the period that `recent[1]` covers. `recent[0]` covers the one before it.
     period: u64,
     recent: [Times; 2],
 }
 
-/// What the queues of this group have done since this node started serving.
+/// The activity of this group's queues since this node started serving.
 #[derive(Debug, Default)]
 pub struct QueueMetrics {
     /// The events of all queues, including deleted ones.
     pub totals: Totals,
-    /// See [`Outcome::excused`](trellis_queue::Outcome::excused).
+    /// The number of failed deliveries that did not count against their message because of a cluster fault (ADR 0015).
     pub excused_deliveries: u64,
-    /// The times of all queues.
+    /// The durations of all queues together.
     pub times: Times,
     queues: BTreeMap<TubeId, Box<QueueTimes>>,
-    /// At this size, deleted queues are removed from `queues`.
+    /// When `queues` grows beyond this size, the entries of deleted queues are removed.
     prune_at: usize,
 }
 
@@ -122,13 +123,13 @@ impl QueueMetrics {
         }
     }
 
-    /// All times of a queue.
+    /// Returns all recorded durations of a queue.
     pub fn total(&self, tube: TubeId) -> Times {
         let queue = self.queues.get(&tube);
         queue.map(|queue| queue.total).unwrap_or_default()
     }
 
-    /// The times of a queue in the last five to ten minutes.
+    /// Returns the durations of a queue in the last five to ten minutes.
     pub fn recent(&self, tube: TubeId, now: Timestamp) -> Times {
         let mut sum = Times::default();
         if let Some(queue) = self.queues.get(&tube) {

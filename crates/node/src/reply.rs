@@ -1,3 +1,5 @@
+//! The replies that a session sends to its frontend.
+
 use trellis_queue::{
     JobView, TubeView,
     managed::{ManagedReply, MessageView},
@@ -7,95 +9,89 @@ use trellis_wire::beanstalk::ProtocolError;
 
 use crate::{PinnedBody, ServerStats};
 
-/// What a client is told. A door translates it into its protocol's word.
+/// A reply to a client. The frontend encodes it in its own protocol.
 ///
-/// Source: protocol 3.1.
+/// Most variants are the beanstalkd reply of the same name (protocol 3.1).
 #[derive(Debug)]
 pub enum SessionReply {
-    /// The job is on the disks of a majority.
+    /// The job was created, and is synced to disk on a majority.
     Inserted(JobId),
-    /// The used tube.
+    /// The tube that the client uses.
     Using(TubeName),
-    /// The length of the watch list.
+    /// The number of watched tubes.
     Watching(usize),
-    /// The only watched tube stays watched.
+    /// `ignore` named the only watched tube, which stays watched.
     NotIgnored,
-    /// A hold begins.
+    /// The session has reserved a job.
     Reserved {
-        /// Of this job.
         job: JobId,
-        /// Its content, to be read when the socket has room.
+        /// The body stays pinned until the frontend has written it.
         body: PinnedBody,
     },
-    /// A job is shown.
+    /// The result of a peek.
     Found {
-        /// This one.
         job: JobId,
-        /// Its content, to be read when the socket has room.
+        /// The body stays pinned until the frontend has written it.
         body: PinnedBody,
     },
-    /// A held job is inside its safety margin and nothing is ready.
+    /// No job is ready, and a job that the session has reserved is in the last second of its TTR.
     DeadlineSoon,
-    /// Nothing came in time.
+    /// The reserve ended without a job.
     TimedOut,
-    /// Done (delete).
     Deleted,
-    /// Done (release).
     Released,
-    /// Done (bury).
     Buried,
-    /// Done (touch).
     Touched,
-    /// So many jobs were kicked.
+    /// The number of jobs that `kick` moved.
     Kicked(u32),
-    /// Done (kick-job).
+    /// `kick-job` succeeded.
     KickedJob,
-    /// Done (pause-tube).
+    /// `pause-tube` succeeded.
     Paused,
-    /// No such job or tube, or not in the state or hand that the command needs.
+    /// The job or tube does not exist, or the job's state or holder does not allow the command.
     NotFound,
-    /// A bound is reached.
+    /// A limit was reached, or the cluster refuses puts because disk space is low.
     OutOfMemory,
-    /// It could not be done, or its outcome is unknown; in that case the connection closes.
+    /// The command failed, or its outcome is unknown. In the latter case the session is then closed (design 9).
     InternalError,
-    /// Puts are not taken now.
+    /// The put had no effect, because the node is in drain mode or found no leader in time.
     Draining,
-    /// Another group takes new jobs of this tube, or none does for a moment.
+    /// The routing table assigns new jobs of this tube to another Raft group, or temporarily to none.
     WrongGroup,
-    /// `stats-job`
+    /// The reply to `stats-job`.
     JobStats(Box<JobView>),
-    /// `stats-tube`
+    /// The reply to `stats-tube`.
     TubeStats(Box<TubeStats>),
-    /// `stats`
+    /// The reply to `stats`.
     ServerStats(Box<ServerStats>),
-    /// `list-tubes` and `list-tubes-watched`
+    /// The reply to `list-tubes` or `list-tubes-watched`.
     Tubes(Vec<TubeName>),
-    /// What a managed queue answers, but for messages.
+    /// The reply to a command for a managed queue, unless it delivers messages.
     Managed(Box<ManagedReply>),
-    /// Messages are delivered; perhaps none.
+    /// The messages that a pull delivers. The list may be empty.
     Pulled(Vec<DeliveredMessage>),
-    /// What the door handed in was no command.
+    /// The client's input was not a valid command.
     Invalid(ProtocolError),
 }
 
-/// A message that is delivered.
+/// A message that a pull returned.
 #[derive(Debug)]
 pub struct DeliveredMessage {
-    /// As it is now.
+    /// The message's state after the pull was applied.
     pub message: Box<MessageView>,
-    /// Its content.
+    /// The body stays pinned until the frontend has written it.
     pub body: PinnedBody,
-    /// Whether an earlier answer to the same request had it.
+    /// Whether the pull was a retry, and an earlier reply to it already contained this message.
     pub replayed: bool,
 }
 
-/// `stats-tube` (protocol 7.3).
+/// The values of `stats-tube` (protocol 7.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TubeStats {
-    /// The replicated part.
+    /// The values that come from the replicated state.
     pub view: TubeView,
-    /// Connections that use it, on the nodes that answered.
+    /// The number of connections that use the tube, summed over the nodes that responded.
     pub using: u64,
-    /// Connections that watch it, on the nodes that answered.
+    /// The number of connections that watch the tube, summed over the nodes that responded.
     pub watching: u64,
 }

@@ -1,3 +1,12 @@
+//! Ordered delivery of a session's replies to its frontend.
+//!
+//! Replies are produced under the session table's lock, but a frontend may write to a socket or submit more requests
+//! when it receives them. They are therefore appended to a [`ReplyQueue`] under that lock, and passed to the
+//! [`ReplySink`] after it is released. Several threads may try to deliver at once. One of them delivers everything,
+//! which preserves the order, and the others return without waiting.
+//!
+//! Lock order: `delivery_buffer`, then the session table (if the sink submits requests), then `pending`.
+
 use std::{
     net::IpAddr,
     sync::{
@@ -11,18 +20,21 @@ use tokio::sync::Notify;
 
 use crate::{SessionReply, spare_capacity::SpareCapacity as _};
 
-/// One connection's way out, implemented by a door.
+/// Receives the replies of one session. Each frontend implements it.
 pub trait ReplySink: Send + Sync {
-    /// Takes answers, in the order of the commands. Called at most once per connection and apply
-    /// round, from the apply task or inline from [`Session::submit`](crate::Session::submit), so
-    /// it must not block: encode and try to write, and leave the rest to the connection's task.
+    /// Takes replies, in request order.
+    ///
+    /// This runs on the apply task, or inside calls such as [`Session::submit`](crate::Session::submit), so it must not
+    /// block. It should encode the replies, try one write, and leave the rest to the connection's task.
     fn deliver(&self, replies: &mut Vec<SessionReply>);
 
-    /// The session is over; called once, after the last `deliver`.
+    /// Reports that the node has ended the session. No replies follow.
     fn close(&self, reason: CloseReason);
 
-    /// Whether the client has shut its sending side or is gone, though the door may not have said so yet.
-    /// Asked before a client that waits is given a job, so it must not block.
+    /// Returns whether the client has half-closed or disconnected, even if the frontend has not reported it yet.
+    ///
+    /// The node checks this before it reports a job to a blocked client. The session table is locked, so this must not
+    /// block.
     fn has_hung_up(&self) -> bool {
         false
     }
@@ -33,29 +45,29 @@ pub trait ReplySink: Send + Sync {
     }
 }
 
-/// Why a session is over.
+/// Why the node ended a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CloseReason {
-    /// The client said `quit`.
+    /// The client sent `quit`.
     Quit,
-    /// The client shut its sending side and everything is answered.
+    /// The client half-closed its connection, and all its requests are answered.
     HalfClosed,
     /// The outcome of a command is unknown (design 9).
     OutcomeUnknown,
-    /// This node lost the cluster; its sessions are over there too.
+    /// The node fenced itself (design 7.6), or a revoked reservation made it impossible to continue the session.
     Fenced,
-    /// This node stops in good order.
+    /// The node closed the session gracefully, for example because it is draining.
     Drained,
 }
 
-/// What lies between the origin's lock and a sink: answers queue up under the lock and are
-/// delivered outside of it, in order whoever delivers.
+/// Buffers a session's replies between the session table and the [`ReplySink`].
 pub(crate) struct ReplyQueue {
     sink: Arc<dyn ReplySink>,
     pending: Mutex<PendingReplies>,
-    /// Held by whoever delivers; the buffer goes back and forth so that it is allocated once.
+    /// Locked for the duration of a delivery. It is swapped with the pending replies, so that both allocations are
+    /// reused.
     delivery_buffer: Mutex<Vec<SessionReply>>,
-    /// Whether the door must not read more of this connection now.
+    /// The session has too many unanswered requests, so the frontend must stop reading from its connection.
     full: AtomicBool,
     not_full: Notify,
 }
@@ -64,7 +76,7 @@ pub(crate) struct ReplyQueue {
 struct PendingReplies {
     replies: Vec<SessionReply>,
     close_reason: Option<CloseReason>,
-    /// Whether somebody is going to deliver.
+    /// Some caller has already been asked to call [`ReplyQueue::deliver`].
     delivery_scheduled: bool,
 }
 
@@ -79,22 +91,23 @@ impl ReplyQueue {
         })
     }
 
-    /// Queues answers; whether the caller has to see to it that they are delivered.
+    /// Appends replies. Returns true if the caller must arrange a call of [`Self::deliver`].
     pub(crate) fn push(&self, replies: impl Iterator<Item = SessionReply>) -> bool {
         let mut pending = self.pending.lock();
         pending.replies.extend(replies);
         !std::mem::replace(&mut pending.delivery_scheduled, true)
     }
 
-    /// Queues the end; whether the caller has to see to it that it is delivered.
+    /// Appends the end of the session. Returns true if the caller must arrange a call of [`Self::deliver`].
     pub(crate) fn push_close(&self, reason: CloseReason) -> bool {
         let mut pending = self.pending.lock();
         pending.close_reason.get_or_insert(reason);
         !std::mem::replace(&mut pending.delivery_scheduled, true)
     }
 
-    /// Gives the sink what is queued. Never called under the origin's lock. Somebody who delivers
-    /// already is not waited for: he comes back for what was queued meanwhile.
+    /// Passes the pending replies to the sink. The session table must not be locked.
+    ///
+    /// If a delivery is already in progress, this returns at once, and that delivery picks up the new replies.
     pub(crate) fn deliver(&self) {
         while let Some(mut buffer) = self.delivery_buffer.try_lock() {
             let close_reason = {
@@ -137,7 +150,7 @@ impl ReplyQueue {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Returns when the line may have stopped being full.
+    /// Waits until the session may no longer be full. The caller must check again.
     pub(crate) async fn wait_not_full(&self) {
         self.not_full.notified().await;
     }
@@ -149,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    /// A door that submits from within `deliver`, so that the line is delivered in itself.
+    /// A sink that queues and delivers another reply from within `deliver`.
     #[derive(Default)]
     struct ReentrantSink {
         reply_queue: OnceLock<Arc<ReplyQueue>>,

@@ -1,52 +1,48 @@
+//! The requests that a frontend submits to a session.
+
 use trellis_queue::{Command, managed::SendCommand};
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{ProtocolError, Request, StatsCounter};
 
-/// What a door hands in for a client. Calls of one connection take effect, and are answered, in the
-/// order in which they were submitted.
-///
-/// Source: protocol 5.
+/// A request from a client. The requests of one session take effect, and are answered, in the order of submission
+/// (protocol 5).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionRequest {
-    /// A command.
+    /// A beanstalkd command. The session supplies the used and watched tubes.
     Beanstalk(Request),
-    /// What beanstalkd's protocol has no word for: [`Answer::Told`](crate::Answer::Told) and
-    /// [`Answer::Pulled`](crate::Answer::Pulled).
+    /// A state machine command that the beanstalkd protocol lacks, such as a command for a managed queue.
     Command(Box<Command>),
-    /// A command of a client whose tubes are known elsewhere: it is in touch with several groups.
+    /// A beanstalkd command from a router, which tracks the client's tubes itself in a sharded cluster.
     Routed(Box<RoutedRequest>),
-    /// Such a client begins or ceases to use or watch a tube. Answered with
-    /// [`Answer::Using`](crate::Answer::Using).
+    /// A router's client starts or stops using or watching a tube. Success is reported as
+    /// [`SessionReply::Using`](crate::SessionReply::Using).
     TubeRef(Box<TubeRefChange>),
-    /// Something that is none. It goes through the node all the same, to have its place among the
-    /// answers: [`Answer::Refused`](crate::Answer::Refused).
+    /// Input that is not a valid command. It passes through the session so that its reply,
+    /// [`SessionReply::Invalid`](crate::SessionReply::Invalid), keeps its position among the others.
     Invalid {
-        /// What was wrong with it.
         error: ProtocolError,
-        /// The counter that it raises all the same (protocol 4.5).
+        /// The command counter to increment despite the error (protocol 4.5).
         counter: Option<StatsCounter>,
     },
 }
 
-/// A command and what it is about.
+/// A beanstalkd command together with the tubes that it applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutedRequest {
-    /// The command.
     pub request: Request,
-    /// The client's used tube, if the command is about it.
+    /// The tube that the client uses. Only commands such as `put` and `kick` read it.
     pub used: TubeName,
-    /// Those of its watched tubes that this group owns, if the command is about them.
+    /// The client's watched tubes that belong to this Raft group. Only reserves need them.
     pub watched: Vec<TubeName>,
 }
 
-/// An interest that begins or ends.
+/// Adds or removes one of a session's references to a tube.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TubeRefChange {
-    /// In which tube.
     pub tube: TubeName,
-    /// The client watches it; else it uses it.
+    /// True for a watched tube, and false for the used tube.
     pub is_watch: bool,
-    /// Whether the interest begins.
+    /// True to add the reference, and false to remove it.
     pub is_add: bool,
 }
 
@@ -56,13 +52,14 @@ impl From<Request> for SessionRequest {
     }
 }
 
-/// What a call counts for when its turn comes, whatever its outcome.
+/// How a request changes the node's statistics, whether or not it succeeds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RequestStats {
+    /// The command counter to increment.
     pub(crate) counter: Option<StatsCounter>,
-    /// It makes its connection a producer.
+    /// The connection counts as a producer from now on.
     pub(crate) marks_producer: bool,
-    /// It makes its connection a worker.
+    /// The connection counts as a worker from now on.
     pub(crate) marks_worker: bool,
 }
 
@@ -79,12 +76,12 @@ impl SessionRequest {
                 marks_producer: error.marks_as_producer(),
                 marks_worker: false,
             },
-            // Those of a client of several groups are counted where he is.
+            // These are not beanstalkd commands, or the client's router counts them on its own node.
             Self::Command(_) | Self::Routed(_) | Self::TubeRef(_) => RequestStats::default(),
         }
     }
 
-    /// The command of beanstalkd's protocol, if it is one.
+    /// Returns the beanstalkd command, whether it is routed or not.
     pub(crate) fn as_beanstalk(&self) -> Option<&Request> {
         match self {
             Self::Beanstalk(request) => Some(request),
@@ -93,7 +90,7 @@ impl SessionRequest {
         }
     }
 
-    /// Bytes that this call keeps in memory while it is not answered, roughly.
+    /// Estimates the memory that this request occupies until it is answered.
     pub(crate) fn memory_bytes(&self) -> usize {
         const OVERHEAD_BYTES: usize = 64;
         match self {

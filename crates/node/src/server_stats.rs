@@ -1,18 +1,20 @@
+//! The data in the reply to `stats`.
+
 use trellis_queue::ServerView;
 
 use crate::Counters;
 
-/// `stats` (protocol 7.2): what the cluster knows, what the front ends of all nodes count, and what
-/// is of this node alone. The door adds what is of the process (pid, version, CPU time, host).
+/// The reply to `stats` (protocol 7.2). The frontend adds the values that describe its process, such as the PID,
+/// version, CPU time and host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerStats {
-    /// The replicated part.
+    /// The values that come from the state machine.
     pub view: ServerView,
-    /// Of all nodes that answered, the running `stats` included.
+    /// The counters, summed over the nodes. They include this `stats` command.
     pub counters: Counters,
-    /// `max-job-size`
+    /// The value of `max-job-size`.
     pub body_bytes_max: u32,
-    /// Whether this node takes no puts.
+    /// Whether this node is in drain mode (SIGUSR1) and rejects puts.
     pub draining: bool,
     /// Whole seconds since this node started.
     pub uptime_seconds: u64,
@@ -20,10 +22,10 @@ pub struct ServerStats {
     pub node: String,
     /// The leader's name, if this node knows it.
     pub leader: Option<String>,
-    /// Members of the cluster, learners included.
+    /// The number of members, including learners.
     pub members: u64,
-    /// Members whose counters are not in, by name.
+    /// The names of the members that did not report their counters.
     pub silent: Vec<String>,
-    /// Groups whose part is not in, by number; `None` where there is only one group.
+    /// The numbers of the groups that did not respond, or `None` if the cluster is not sharded.
     pub silent_groups: Option<Vec<String>>,
 }

@@ -1,54 +1,55 @@
+//! The settings of the data plane, and the timeouts that are derived from them.
+
 use std::time::Duration;
 
 use trellis_types::limits;
 
-/// The longest time without a leader that is waited before a node stops being ready.
+/// The usual upper limit of [`NodeSettings::ready_within`].
 const READY_WITHIN_MAX: Duration = Duration::from_secs(5);
 
-/// What an operator may change about a running node's core. Local: nothing here decides inside
-/// `apply`.
+/// The settings of a node's data plane. They are local, so `apply` never reads them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeSettings {
-    /// How long a silent node keeps its sessions (design 7). Equal on all nodes.
+    /// How long an unreachable node keeps its sessions (design 7). It should be the same on all nodes.
     pub node_lease: Duration,
-    /// How long reservations outlast the node of their client.
+    /// How long reservations last after their client's node has failed.
     pub keep_reservations: KeepReservations,
-    /// How long a command waits for a leader before its client is told (design 9).
+    /// How long a command may wait to be applied before its client gets an error (design 9).
     pub commit_timeout: Duration,
-    /// How reads are served (design 8).
+    /// The consistency of reads (design 8).
     pub reads: ReadConsistency,
-    /// The longest job body, for `stats`; the doors enforce it.
+    /// The maximum size of a job body. The frontends enforce it; the data plane only reports it in `stats`.
     pub body_bytes_max: u32,
-    /// Client connections of this node.
+    /// The maximum number of beanstalkd connections on this node.
     pub connections_max: usize,
-    /// Bytes that clients have submitted and that are not applied yet.
+    /// The limit on the bytes that clients have submitted and that are not applied yet.
     pub pending_bytes_max: usize,
-    /// The largest step of cluster time at a cold start of the whole cluster (design 4).
+    /// The maximum jump of cluster time after the whole cluster was down (design 4).
     pub max_downtime: Duration,
     /// How long `stats` waits for the other nodes' counters.
     pub stats_timeout: Duration,
-    /// The longest election time-out: a leader that no majority has acknowledged for longer has
-    /// lost its quorum lease.
+    /// The longest election timeout. A leader that no majority has acknowledged for longer has lost its quorum.
     pub election_timeout_max: Duration,
 }
 
-/// How long a worker that has lost its node can still finish its job.
+/// How long a worker that has lost its node can still finish its job (ADR 0021).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeepReservations {
-    /// For the node lease.
+    /// Until the node lease ends, or the job's TTR if that is sooner.
     #[default]
     Lease,
     /// Until the job's TTR ends.
     Ttr,
 }
 
-/// How reads are served.
+/// The consistency of reads such as `peek` and `stats-job`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadConsistency {
-    /// Never older than anything that had finished before the read began, on any node.
+    /// A read reflects every write that completed, on any node, before the read began.
     #[default]
     Linearizable,
-    /// Without asking the leader; never older than what this node has told its own clients.
+    /// A read uses this node's state without contacting the leader. It still reflects every reply that this node has
+    /// sent.
     Local,
 }
 
@@ -70,14 +71,16 @@ impl Default for NodeSettings {
 }
 
 impl NodeSettings {
-    /// A node that has heard no leader for so long gives its sessions up before the leader does.
+    /// How long a node may be without contact to a leader before it fences itself. This is less than the node lease, so
+    /// that it disconnects its clients before the leader releases their reservations (design 7.6).
     pub fn fence_after(&self) -> Duration {
         self.node_lease.mul_f64(0.8)
     }
 
-    /// A node is ready while a leader was heard within this time: an election passes unnoticed, and
-    /// a node whose clients are told `INTERNAL_ERROR` is not ready any more. 5 s, or
-    /// `commit_timeout` where that is less, but no less than two elections take (design 9).
+    /// How long a node stays ready without contact to a leader (design 9).
+    ///
+    /// This is 5 s, or `commit_timeout` if that is shorter, because clients get errors from then on. It is at least two
+    /// election timeouts, so that an election does not make the node unready.
     pub fn ready_within(&self) -> Duration {
         let limit = self.commit_timeout.min(READY_WITHIN_MAX);
         limit.max(self.election_timeout_max * 2)

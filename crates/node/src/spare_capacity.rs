@@ -8,7 +8,7 @@ const CAPACITY_MIN: usize = 8;
 
 /// A buffer that can return unused capacity.
 pub(crate) trait SpareCapacity {
-    /// Shrinks a buffer that is less than a quarter full. The cost is constant per removed entry.
+    /// Shrinks the buffer if it is less than a quarter full. The amortized cost per removed entry is constant.
     fn release_spare(&mut self);
 }
 

@@ -1,8 +1,8 @@
-//! Keeps the cumulative counters of `stats` from decreasing when a node restarts or is absent.
+//! Keeps the cumulative counters of `stats` from decreasing when a node restarts or is unreachable.
 //!
-//! Counting in the log would cost an entry for each read. Instead, every node remembers the highest totals that it has
-//! heard of each node, and nodes exchange these tables. A restarted node continues from what the others remember of it,
-//! so a crash loses only the counts that no `stats` has reported yet.
+//! Counting in the log would cost an entry for each read. Instead, every node stores the highest totals that it has
+//! received for each node, and nodes exchange these tables. A restarted node continues from the totals that the others
+//! have stored for it, so a crash loses only the counts since the last exchange.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use trellis_wire::beanstalk::StatsCounter;
 
 use crate::Counters;
 
-/// The commands by [`Counted::index`], followed by the accepted connections.
+/// One node's totals: the commands, indexed by [`StatsCounter::index`], followed by the accepted connections.
 type Row = [u64; StatsCounter::ALL.len() + 1];
 
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ impl TotalsTable {
         .collect()
     }
 
-    /// Replaces the cumulative counters with the sums over all nodes.
+    /// Replaces the cumulative values in `counters` with the sums over all nodes.
     pub(crate) fn sum_into(&self, counters: &mut Counters) {
         let sum = |index: usize| {
             self.rows

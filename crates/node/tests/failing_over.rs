@@ -1,4 +1,4 @@
-//! Nodes die, fall silent and come back; clients of the others see nothing but a pause.
+//! Tests of node failures, partitions and restarts. Clients of the other nodes must see only a pause.
 
 #[path = "support/cluster.rs"]
 mod cluster;
@@ -11,7 +11,8 @@ use trellis_node::NodeSettings;
 use trellis_types::{JobId, NodeId};
 use trellis_wire::beanstalk::Request;
 
-/// For stories on tokio's clock, which a busy machine can't hurry.
+/// Settings with a short node lease. They are for tests on tokio's paused clock, where a busy machine cannot make the
+/// lease expire.
 fn short_lease() -> NodeSettings {
     NodeSettings {
         node_lease: Duration::from_secs(4),
@@ -19,7 +20,7 @@ fn short_lease() -> NodeSettings {
     }
 }
 
-/// Somebody is parked, as node `id` knows.
+/// Waits until node `id` has applied exactly one blocked reserve.
 async fn wait_for_blocked_reserve(cluster: &Cluster, id: u64) {
     eventually("wait", || {
         match cluster.with_machine(id, |machine| machine.server().waiting) {
@@ -42,7 +43,7 @@ fn inserted_ids(replies: &[String]) -> Vec<u64> {
         .collect()
 }
 
-/// Puts one job after the other while `meanwhile` happens; every one is answered.
+/// Puts ten jobs per round, waits for their replies, and returns the job IDs. Panics if a put fails.
 async fn put_rounds(client: &Client, rounds: usize) -> Vec<u64> {
     let mut job_ids = Vec::new();
     for _ in 0..rounds {
@@ -60,7 +61,7 @@ async fn clients_of_followers_see_no_error_or_duplicate_when_the_leader_dies() {
     let (client_a, client_b) = (cluster.client(others[0]), cluster.client(others[1]));
     let producer = tokio::spawn(async move {
         let mut job_ids = put_rounds(&client_a, 30).await;
-        // Until the death is in the middle.
+        // Keep putting, so that the leader dies while puts are in flight.
         job_ids.extend(put_rounds(&client_a, 300).await);
         job_ids.len() as u64
     });
@@ -114,7 +115,7 @@ async fn a_ttr_continues_through_an_election() {
         "{:?}",
         put_at.elapsed()
     );
-    // An election may come at the very end of it.
+    // The upper limit allows for an election just as the TTR ends.
     assert!(
         reserved_at.elapsed() < Duration::from_secs(8),
         "{:?}",
@@ -123,8 +124,8 @@ async fn a_ttr_continues_through_an_election() {
     cluster.shutdown().await;
 }
 
-/// A node that lags learns late what its waiting client was given, even so late that the hold is
-/// over and the job is gone. Answers are what the log says, in its order; that client can do no harm.
+/// A lagging node may report a reservation after it has expired and the job has been deleted, because replies follow
+/// the order of the log. The client's commands for that job then have no effect.
 #[tokio::test(start_paused = true)]
 async fn a_reservation_that_a_lagging_node_reports_too_late_has_no_effect() {
     let mut cluster = Cluster::new(3).await;
@@ -133,7 +134,7 @@ async fn a_reservation_that_a_lagging_node_reports_too_late_has_no_effect() {
     let (lagging, worker) = (cluster.client(others[0]), cluster.client(others[1]));
     lagging.send([RESERVE]);
     wait_for_blocked_reserve(&cluster, leader).await;
-    // Whoever leads, now and later: nothing reaches that node.
+    // Cut the links from both other nodes, so that nothing arrives even if the leader changes.
     cluster.cut(leader, others[0]);
     cluster.cut(others[1], others[0]);
     assert_eq!(
@@ -173,7 +174,7 @@ async fn a_leadership_transfer_under_load_loses_and_duplicates_nothing() {
         let leader = leaders[leaders.len() - 1];
         let consensus = &cluster.node(leader).consensus;
         let before = *consensus.role().borrow();
-        // It is refused if leadership has moved by itself.
+        // The transfer is refused if the leader has changed in the meantime.
         if consensus
             .transfer_leader(NodeId(leader % 3 + 1))
             .await
@@ -207,7 +208,7 @@ async fn a_leadership_transfer_under_load_loses_and_duplicates_nothing() {
     cluster.shutdown().await;
 }
 
-/// Promise P6: without a majority nothing lies, and a short pause is only a pause.
+/// Without a majority, no request gets a wrong reply (P6), and after a short outage all of them complete.
 #[tokio::test(start_paused = true)]
 async fn all_requests_complete_after_three_seconds_without_a_majority() {
     let mut cluster = Cluster::new(3).await;
@@ -260,8 +261,8 @@ async fn without_a_majority_commands_fail_and_the_node_fences_itself() {
     let client = cluster.client(follower);
     assert_eq!(client.call(put("before")).await, "inserted 1");
     cluster.isolate_all();
-    // A stream that has said nothing for two seconds is given up; from then on nothing is handed over. On tokio's
-    // clock a timer that has run out is served before the next one.
+    // The node closes its forward stream after two seconds without a ping, so the next put reaches no leader. Tokio's
+    // paused clock fires timers in order, so the stream is closed by the time this wait ends.
     eventually("silent leader", || {
         let age = cluster.node(follower).data_plane.leader_contact_age();
         match age {
@@ -320,7 +321,7 @@ async fn a_dead_nodes_reservations_are_released_and_its_reserves_get_no_jobs() {
     assert_eq!(holder.call(RESERVE).await, "reserved 1 held");
     waiter.send([RESERVE]);
     wait_for_blocked_reserve(&cluster, live_node).await;
-    // The process stops: nothing of it says good-bye.
+    // Isolating the node models a failure in which it closes none of its streams.
     cluster.isolate(dead_node);
     eventually("suspension", || {
         let view =
@@ -370,12 +371,12 @@ async fn installing_a_snapshot_closes_the_sessions_of_the_node() {
     let (old_client, producer) = (cluster.client(lagging), cluster.client(leader));
     assert_eq!(old_client.call(put("x")).await, "inserted 1");
     cluster.isolate(lagging);
-    // Entries enough that not all of them are on their way to it already.
+    // Write so many entries that they cannot all be in flight to the isolated node already.
     for _ in 0..300 {
         assert!(producer.call(put("y")).await.starts_with("inserted"));
     }
     let target_index = *cluster.node(leader).consensus.applied().borrow();
-    // What it has missed is only in snapshots from now on.
+    // Purge the log on the other nodes, so that the isolated one needs a snapshot.
     for id in (1..=3).filter(|id| *id != lagging) {
         let consensus = &cluster.node(id).consensus;
         eventually("applied puts", || match *consensus.applied().borrow() {

@@ -1,4 +1,5 @@
-//! An hour in which nothing is written, and then a leader that has just started: it must know how late it is.
+//! Tests that timers stay accurate when a restarted node becomes the leader after an hour without log entries. The last
+//! timestamp in the log is then an hour old, so the leader must use the estimates of cluster time.
 
 #[path = "support/cluster.rs"]
 mod cluster;
@@ -9,24 +10,25 @@ use cluster::{Client, Cluster, POLL, RESERVE, delete, eventually, put_with};
 use tokio::time::{Instant, sleep};
 use trellis_types::NodeId;
 
-/// An hour, as it is told in release builds (`make soak`); a checked build would take a minute of real time for it.
+/// The idle time. It is an hour in optimized builds (`make soak`), and less in debug builds, where that would take a
+/// minute of real time.
 const IDLE: Duration = match cfg!(debug_assertions) {
     true => Duration::from_secs(180),
     false => Duration::from_secs(3_600),
 };
-/// What becomes due comes so long after its moment at the latest. On tokio's clock only waiting takes time.
+/// How late a timer may fire. On tokio's paused clock, only sleeps and timeouts take time.
 const LATENESS_MAX: Duration = Duration::from_millis(200);
 
-/// A cluster that was idle for an hour, on tokio's clock: a job is held and one is delayed, both for half a
-/// minute longer than that.
+/// A cluster that has been idle for [`IDLE`]. Job 1 is reserved and job 2 is delayed, both for about another half
+/// minute.
 struct IdleCluster {
     cluster: Cluster,
-    /// At the leader: holds job 1.
+    /// A client of the leader that has reserved job 1.
     holder: Client,
     leader: u64,
-    /// Neither the leader nor Ann's node.
+    /// A node other than the leader, which has no client.
     follower: u64,
-    /// Not before these moments, on the test's own clock, the jobs may come back.
+    /// The earliest time, on the test's clock, at which job 1 may become ready. The next field is the same for job 2.
     ttr_ends_at: Instant,
     delay_ends_at: Instant,
 }
@@ -78,14 +80,14 @@ impl IdleCluster {
                 "{last_result}: {:?}",
                 self.cluster.roles()
             );
-            // Refused while the other is behind; and whoever is asked may lead no more.
+            // The transfer is refused while the target lags, or if the leader has changed.
             let consensus = &self.cluster.node(leader).consensus;
             last_result = format!("{:?}", consensus.transfer_leader(NodeId(target)).await);
             sleep(Duration::from_secs(1)).await;
         }
     }
 
-    /// Both jobs come back at their moments.
+    /// Checks that the TTR and the delay end neither early nor late.
     async fn assert_timers_fire_on_time(self) {
         let Self {
             mut cluster,
@@ -107,7 +109,7 @@ impl IdleCluster {
         ] {
             assert_eq!(worker.call(RESERVE).await, expected);
             let now = Instant::now();
-            // Cluster time counts whole milliseconds, and each handing over may round one away.
+            // Cluster time has whole milliseconds, so each change of leader may add a rounding error.
             let early = due_at.saturating_duration_since(now);
             assert!(
                 early < Duration::from_millis(50),
@@ -135,7 +137,8 @@ async fn timers_stay_on_time_when_a_restarted_node_leads_after_an_idle_hour() {
     idle.assert_timers_fire_on_time().await;
 }
 
-/// The hardest case: the new leader has heard no ping since it started, and the log's last word is an hour old.
+/// The hardest case: the new leader has received no ping since it started, and the last entry in the log is an hour
+/// old.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_has_received_no_ping_uses_the_estimates_of_its_voters() {
     let mut idle = idle_for_an_hour().await;
@@ -154,7 +157,8 @@ async fn a_leader_that_has_received_no_ping_uses_the_estimates_of_its_voters() {
         }
     })
     .await;
-    // A slow disk between the votes, with the clocks in them, and an election makes it no later.
+    // Slow syncs delay the start of the term after the votes have arrived. The leader must add that delay to the clock
+    // readings in the votes.
     let delay_syncs = |time| {
         idle.cluster
             .nodes

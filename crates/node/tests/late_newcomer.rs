@@ -1,4 +1,4 @@
-//! One that is to join and has bound itself, but was not taken in yet.
+//! Tests a joining node that is bound to its cluster but has not been added to it yet.
 
 #[path = "membership/cluster.rs"]
 #[allow(unreachable_pub, dead_code, missing_docs)]
@@ -16,8 +16,8 @@ fn a_bound_node_that_found_no_cluster_at_first_still_joins() {
     cluster.wait_ready(&all);
     cluster.put("n1", "letter");
 
-    // Its empty disk is bound to the cluster, as by a request to join that was refused for now; and
-    // then nobody answers, as if the cluster were still to be formed.
+    // Bind the empty disk, as a join request that was refused would have. No peer is running, so to n3 this looks like
+    // an unfinished bootstrap.
     let cluster_id = cluster.dir("n1").identity.cluster().expect("n1 is bound");
     cluster.kill_all();
     cluster.wipe("n3");

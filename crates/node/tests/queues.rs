@@ -1,4 +1,4 @@
-//! Managed queues on three nodes, for doors whose clients have no connection.
+//! Tests of managed queues on three nodes, through the interface for callers without a connection.
 
 #[path = "support/cluster.rs"]
 mod cluster;
@@ -16,7 +16,7 @@ use trellis_queue::{
 use trellis_types::{Priority, Seconds};
 use trellis_wire::beanstalk;
 
-/// With a queue `mail` that forgives one failure, at once.
+/// Starts a cluster with a queue `mail` that retries a failed message once, without a delay.
 async fn cluster_with_queue() -> Cluster {
     let cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
@@ -195,7 +195,7 @@ async fn a_canceled_pull_takes_no_message() {
             }
         })
         .await;
-        // At the same moment as the message comes.
+        // Cancel the pull at about the time when the message arrives.
         let sent = send_message(&cluster.node(1).data_plane, "hello");
         blocked_pull.abort();
         sent.await;
@@ -220,7 +220,7 @@ async fn a_beanstalkd_worker_and_a_leasing_pull_share_a_queue() {
     send_message(&data_plane, "hello").await;
     assert_eq!(worker.call(RESERVE).await, "reserved 1 hello");
     assert!(pull_messages(&data_plane, 0, None).await.is_empty());
-    // His connection breaks: that is a failure, the first of two.
+    // Dropping the connection counts as the first failure.
     drop(worker);
     let pulled = pull_messages(&data_plane, 20, None).await;
     assert_eq!(pulled[0].message.failures, 1);

@@ -1,4 +1,4 @@
-//! Three nodes serve clients: what is said on one is heard on all.
+//! Tests of a healthy three-node cluster: a write through one node is visible through all of them.
 
 #[path = "support/cluster.rs"]
 mod cluster;
@@ -24,7 +24,8 @@ async fn a_waiting_worker_on_any_node_gets_the_next_job() {
         producer.call(put("letter")).await;
         let reply = worker.receive().await;
         assert!(reply.ends_with("letter"));
-        // What she holds would return with her session. Node 1 may not know of the job yet.
+        // Delete the job, or it would be released when the session ends. Its ID comes from the reply, because node 1
+        // may not have applied it yet.
         let job = reply.split(' ').nth(1).and_then(|id| id.parse().ok());
         assert_eq!(worker.call(delete(job.expect(&reply))).await, "Deleted");
     }
@@ -81,7 +82,7 @@ async fn delays_ttrs_and_reserve_timeouts_expire_in_an_idle_cluster() {
     let (first, second) = (cluster.client(1), cluster.client(2));
     first.call(put_with("late", 1, 1)).await;
     assert_eq!(second.call(RESERVE).await, "reserved 1 late");
-    // Its TTR of one second is inside the margin at once, then over.
+    // With a TTR of one second, the reservation is within the safety margin from the start. It then expires.
     assert_eq!(second.call(RESERVE).await, "DeadlineSoon");
     assert_eq!(first.call(RESERVE).await, "reserved 1 late");
     assert_eq!(first.call(delete(1)).await, "Deleted");

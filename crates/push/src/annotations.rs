@@ -1,4 +1,5 @@
-//! What is noted about a queue beside its policy, as JSON that the machine does not look into: who gets its messages.
+//! A queue's annotations: JSON that is stored with its policy and is opaque to the state machine. They hold the queue's
+//! consumer and its SQS settings.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +11,23 @@ use trellis_types::TubeName;
 
 use crate::webhook::{Endpoint, Headers, Secret};
 
-/// Seconds for which an outage costs no retries unless the consumer says otherwise.
+/// The default of [`Consumer::outage_grace`].
 const OUTAGE_GRACE_DEFAULT_S: u32 = 24 * 3_600;
 
-/// The notes of one queue. What a newer release wrote is kept.
+/// The annotations of one queue. The field names are a stored format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Annotations {
-    /// Who gets its messages; `None`: whoever pulls or reserves them.
+    /// The queue's consumer, or `None` if any worker may pull or reserve its messages.
+    ///
+    /// This must be serialized before `sqs`, because the state machine assumes that annotations that start with `sqs`
+    /// have no consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer: Option<Consumer>,
-    /// The queue was created for a URL schedule, and is deleted when no schedule uses it any more.
+    /// Whether the queue was created for a schedule with a URL. It is then deleted once it is empty and no schedule
+    /// uses it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub of_schedule: bool,
-    /// The settings that apply only to SQS requests. Requires feature level 3, as do the next two.
+    /// The settings that apply only to SQS requests. This field, `tags` and `allowed_sources` require feature level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sqs: Option<Value>,
     /// The tags that SQS clients have set.
@@ -31,39 +36,43 @@ pub struct Annotations {
     /// The queues that may make this one their dead-letter queue; `None` allows all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_sources: Option<Vec<String>>,
+    /// Fields that a newer release wrote. They are preserved when the annotations are changed.
     #[serde(flatten)]
     others: Map<String, Value>,
 }
 
-/// Who gets the messages of a queue.
+/// The configured consumer of a queue, such as a webhook.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Consumer {
-    /// How they reach him.
+    /// How messages are delivered.
     pub kind: DeliveryKind,
-    /// Where he listens, for [`Kind::Url`].
+    /// The receiver's URL, for [`DeliveryKind::Url`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub url: String,
-    /// What deliveries are signed with, the newest first.
+    /// The secrets that sign webhooks, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<Secret>,
-    /// Why nothing is sent to him any more, until he is set again.
+    /// If set, the reason why webhooks are stopped. Setting the consumer again clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
-    /// Changes each time the consumer is set. Circuit breakers and responses belong to one version.
+    /// A random number that changes when the webhook is set again. A circuit breaker and the responses to requests
+    /// apply only to the version that they started with.
     #[serde(default, skip_serializing_if = "crate::schedule::is_none")]
     pub version: u32,
-    /// See [`Self::outage_grace`].
+    /// The configured grace period for outages; see [`Self::outage_grace`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage_grace_s: Option<u32>,
-    /// Sent with every webhook. Requires feature level 3.
+    /// Custom headers that are sent with every webhook. They require feature level 3.
     #[serde(default, skip_serializing_if = "Headers::is_empty")]
     pub headers: Headers,
-    /// Precedes the message ID in `webhook-id`. Requires feature level 3.
+    /// The text that precedes the message ID in the `webhook-id` header. It requires feature level 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id_prefix: String,
-    /// The queue had no concurrency limit, and got the default one when this webhook was set.
+    /// Whether the queue had no concurrency limit and got the default one when this webhook was set. Removing the
+    /// webhook then removes that limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub added_concurrency: bool,
+    /// Fields that a newer release wrote.
     #[serde(flatten)]
     others: Map<String, Value>,
 }
@@ -72,24 +81,24 @@ pub struct Consumer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeliveryKind {
-    /// He asks for them.
+    /// Workers pull or reserve the messages.
     Pull,
-    /// Each is sent to his address.
+    /// Each message is sent to the consumer's URL as a webhook.
     Url,
-    /// He keeps a connection open and is handed batches.
+    /// Workers keep a WebSocket open and receive batches.
     Function,
-    /// In a way that only a newer release knows.
+    /// A kind that a newer release wrote.
     #[serde(other)]
     Unknown,
 }
 
 impl Consumer {
-    /// Seconds for which an outage of the receiver costs no retries.
+    /// Returns the number of seconds for which failures during an outage of the receiver do not use up retries.
     pub fn outage_grace(&self) -> u32 {
         self.outage_grace_s.unwrap_or(OUTAGE_GRACE_DEFAULT_S)
     }
 
-    /// One of this kind about whom nothing else is known.
+    /// Creates a consumer of this kind with default settings.
     pub fn new(kind: DeliveryKind) -> Self {
         Self {
             kind,
@@ -107,12 +116,12 @@ impl Consumer {
 }
 
 impl Annotations {
-    /// What is noted; nothing, if that can't be understood.
+    /// Parses stored annotations. Returns the default if they are empty or invalid.
     pub fn read(annotations: &[u8]) -> Self {
         serde_json::from_slice(annotations).unwrap_or_default()
     }
 
-    /// The kind of the consumer. Quicker than [`Self::read`], because it allocates nothing.
+    /// Parses only the kind of the consumer. This is faster than [`Self::read`], because it skips the other fields.
     pub fn consumer_kind(annotations: &[u8]) -> DeliveryKind {
         #[derive(Deserialize)]
         struct OnlyKind {
@@ -128,17 +137,18 @@ impl Annotations {
             .map_or(DeliveryKind::Pull, |found| found.kind)
     }
 
-    /// As it is kept. Nothing is no bytes.
+    /// Serializes the annotations. The default is stored as no bytes.
     pub fn to_bytes(&self) -> Vec<u8> {
         if *self == Self::default() {
             return Vec::new();
         }
-        // Text and numbers always are JSON.
+        // Serialization cannot fail, because all map keys are strings.
         serde_json::to_vec(self).unwrap_or_default()
     }
 }
 
-/// Notes that nothing is to be sent to the consumer of a queue. Whoever changes the queue at the same time knows better.
+/// Marks a queue's webhook as stopped, if it still has this `endpoint`. A concurrent change to the queue takes
+/// precedence.
 pub(crate) async fn stop_consumer(
     data_plane: &DataPlane,
     queue: &TubeName,
@@ -165,7 +175,7 @@ pub(crate) async fn stop_consumer(
         annotations: annotations.to_bytes().into(),
     };
     if let Err(CommandError::Submit(error)) = data_plane.execute(set).await {
-        // The receiver will say it again.
+        // No retry is needed here. The next delivery will get the same response and stop the consumer then.
         tracing::warn!(%queue, %error, "cannot stop the queue's consumer");
     }
 }

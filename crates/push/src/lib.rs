@@ -35,21 +35,21 @@ pub use webhook::{
     Headers, Secret, Transport, UrlPolicy, UrlPolicyError, url_origin, url_without_credentials,
 };
 
-/// How long a name may take that is looked up before anything is sent there.
+/// How long [`Push::check_url`] waits for the DNS lookup of a URL's host.
 const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What an administrator says about it.
+/// This node's configuration for webhooks and schedules.
 #[derive(Clone, Debug)]
 pub struct PushSettings {
-    /// Where messages may be sent.
+    /// The destinations that webhooks may be sent to.
     pub url_policy: UrlPolicy,
-    /// The time zone of schedules that name none.
+    /// The time zone for schedules that do not specify one.
     pub default_zone: String,
     /// The memory of the node, which limits the webhooks and scheduled messages in flight.
     pub memory_bytes: u64,
 }
 
-/// What this node sends by itself. Clones are the same.
+/// A handle to this node's webhook dispatcher and scheduler. Clones share the same tasks.
 #[derive(Clone)]
 pub struct Push(Arc<Inner>);
 
@@ -57,7 +57,7 @@ struct Inner {
     node: Node,
     settings: PushSettings,
     lookup: Lookup,
-    /// `None` if the HTTP client could not be created.
+    /// The webhook dispatcher, or `None` if the HTTP client could not be created.
     dispatcher: Option<Dispatcher>,
     stop: watch::Sender<bool>,
     tasks: TaskTracker,
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Push {
 }
 
 impl Push {
-    /// Begins to send what there is to send.
+    /// Spawns the webhook dispatcher and the scheduler.
     pub fn start(node: Node, settings: PushSettings, metrics: PushMetrics) -> Self {
         Self::start_with_transport(None, node, settings, metrics)
     }
@@ -118,7 +118,8 @@ impl Push {
         }))
     }
 
-    /// Takes no more messages and waits until those are settled that are under way; at most so long.
+    /// Stops pulling messages and running schedules, and waits up to `limit` for the deliveries in flight to be
+    /// settled.
     pub async fn shutdown(&self, limit: Duration) {
         self.0.stop.send_replace(true);
         self.0.tasks.close();
@@ -132,16 +133,13 @@ impl Push {
         }
     }
 
-    /// The time zone of schedules that name none.
+    /// The time zone for schedules that do not specify one.
     pub fn default_zone(&self) -> &str {
         &self.0.settings.default_zone
     }
 
-    /// Whether messages may go to this address, as far as can be told today.
-    ///
-    /// # Errors
-    ///
-    /// [`AddressRefused`]
+    /// Checks that the URL policy allows `url` and the addresses that its host currently resolves to. Each connection
+    /// is checked again when it is made.
     pub async fn check_url(&self, url: &str) -> Result<(), UrlPolicyError> {
         let url = self.0.settings.url_policy.check(url)?;
         let resolver = PolicyResolver {
@@ -151,24 +149,24 @@ impl Push {
         };
         let resolving = resolver.resolve_checked(url.host_str().unwrap_or_default().to_owned());
         match tokio::time::timeout(DNS_LOOKUP_TIMEOUT, resolving).await {
-            // A name that leads nowhere now may do so when there is a message.
+            // A name that does not resolve now is accepted, because it may resolve by the time a message is sent.
             Ok(Ok(_)) | Ok(Err(ResolveError::Lookup(_))) | Err(_) => Ok(()),
             Ok(Err(ResolveError::Refused(refused))) => Err(refused),
         }
     }
 
-    /// For how long this node leaves the receiver of a queue alone, because he is not well.
+    /// Returns how much longer this node's circuit breaker blocks the webhooks of a queue, or `None` if it does not.
     pub fn breaker_pause_remaining(&self, queue: &TubeName) -> Option<Duration> {
         self.0.dispatcher.as_ref()?.blocked_for(queue)
     }
 
-    /// The latest error of this node's deliveries for a queue, while none of them succeeds.
+    /// Returns the latest webhook error of a queue on this node, unless a delivery from this node has succeeded since.
     pub fn last_error(&self, queue: &TubeName) -> Option<String> {
         self.0.dispatcher.as_ref()?.last_error(queue)
     }
 
-    /// As [`Self::last_error`], unless other nodes have delivered since and this one is not paused by its circuit
-    /// breaker. `done` is the queue's count of finished messages.
+    /// As [`Self::last_error`], but returns `None` if the queue has finished more messages since the error and this
+    /// node's circuit breaker does not block deliveries. `done` is the queue's current count of finished messages.
     pub fn current_error(&self, queue: &TubeName, done: u64) -> Option<String> {
         let dispatcher = self.0.dispatcher.as_ref()?;
         let error = dispatcher.last_error(queue)?;
@@ -177,7 +175,7 @@ impl Push {
         .then_some(error)
     }
 
-    /// Whether anything goes out.
+    /// Returns whether webhooks and schedules are enabled, as this node has applied it.
     pub fn outgoing(&self) -> OutgoingMode {
         let cluster_id = self.0.node.cluster().cluster_id().unwrap_or_default();
         let data_plane = self.0.node.data_plane();
@@ -185,30 +183,21 @@ impl Push {
         state.unwrap_or(OutgoingMode::Paused)
     }
 
-    /// Pauses all that goes out, or lets it go on.
-    ///
-    /// # Errors
-    ///
-    /// [`CommandError`]
+    /// Pauses or resumes all webhooks and schedules of this group.
     pub async fn set_paused(&self, paused: bool) -> Result<(), CommandError> {
         outgoing::set_paused(&self.0.node, paused, false).await
     }
 
-    /// To be called before the first thing is made that sends: from then on a copy of this cluster sends nothing before
-    /// somebody says so.
+    /// Records this cluster's ID as the one that may send, unless an ID is already recorded.
     ///
-    /// # Errors
-    ///
-    /// [`CommandError`]
+    /// Call this before creating a webhook or schedule. A cluster that is later restored from a backup has another ID,
+    /// and therefore sends nothing until an operator resumes it.
     pub async fn init_outgoing(&self) -> Result<(), CommandError> {
         outgoing::set_paused(&self.0.node, false, true).await
     }
 
-    /// Sends the message of a schedule now. Its times stay as they are.
-    ///
-    /// # Errors
-    ///
-    /// [`CommandError`]
+    /// Sends the message of a schedule now, without changing its next run time. It fails with a conflict unless the
+    /// schedule's document still has `version`.
     pub async fn run_schedule(
         &self,
         name: &str,
@@ -227,15 +216,11 @@ impl Push {
     }
 
     /// Moves the [`Schedule::pending_url`] of a schedule, if it has one, to its queue.
-    ///
-    /// # Errors
-    ///
-    /// [`CommandError`]
     pub async fn finish_url_change(&self, name: &str) -> Result<(), CommandError> {
         schedule::finish_url_change(self.0.node.data_plane(), name).await
     }
 
-    /// Seconds since 1970, by the clocks of most nodes.
+    /// Returns the seconds since 1970, by the median of the nodes' wall clocks.
     pub fn unix_time(&self) -> i64 {
         i64::try_from(self.0.node.data_plane().wall_ms() / 1_000).unwrap_or(i64::MAX)
     }

@@ -1,3 +1,5 @@
+//! Prometheus metrics for webhooks.
+
 use std::time::Duration;
 
 use prometheus_client::{
@@ -13,7 +15,7 @@ use prometheus_client::{
 
 use crate::webhook::DeliveryOutcome;
 
-/// What a node tells the operator of the webhooks that it sends. Cloning shares them.
+/// The metrics of the webhooks that this node sends. Clones share the same counters.
 #[derive(Clone, Debug)]
 pub struct PushMetrics {
     deliveries: Family<DeliveryLabels, Counter>,
@@ -46,7 +48,7 @@ impl Default for PushMetrics {
 }
 
 impl PushMetrics {
-    /// Adds everything to `registry`.
+    /// Registers all metrics with `registry`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "webhooks",

@@ -1,5 +1,8 @@
-//! Whether this cluster sends anything by itself. One that was restored from a backup, or recovered, has a name of its
-//! own, and sends nothing before somebody says so: a drill must not write to customers.
+//! The replicated switch that enables or pauses all webhooks and schedules.
+//!
+//! Its document records the ID of the cluster that may send. A cluster that was restored from a backup, or recovered,
+//! has a new ID, and so sends nothing until an operator resumes it. This keeps a restore drill from sending webhooks to
+//! real receivers.
 
 use serde::{Deserialize, Serialize};
 use trellis_node::{CommandError, ManagedCommand as _, Node};
@@ -8,29 +11,29 @@ use trellis_queue::{
     managed::{DocumentKind, QueueError, ReplaceDocument},
 };
 
-/// Of the document that says it.
+/// The name of the settings document that holds the switch.
 const DOCUMENT_NAME: &str = "outgoing";
 
-/// How often a change is tried again when somebody else was quicker.
+/// The maximum number of attempts at a change that conflicts with concurrent ones.
 const ATTEMPTS_MAX: usize = 5;
 
-/// What is said of it.
+/// The stored switch. The field names are a stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct OutgoingDocument {
-    /// The cluster that may send.
+    /// The ID of the cluster that may send.
     cluster: String,
     #[serde(default)]
     paused: bool,
 }
 
-/// Whether messages go out by themselves.
+/// Whether webhooks are delivered and schedules run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutgoingMode {
-    /// They do.
+    /// Webhooks and schedules are enabled.
     On,
-    /// Somebody has paused them.
+    /// An operator has paused them.
     Paused,
-    /// The cluster was restored or recovered, and nobody has said yet that it is to send.
+    /// The cluster was restored or recovered, and no operator has resumed them since.
     Restored,
 }
 
@@ -40,21 +43,18 @@ fn read_document(machine: &Machine) -> Option<(OutgoingDocument, u64)> {
     Some((stored, document.version))
 }
 
-/// As a node of `cluster` sees it.
+/// Returns the mode for the cluster with this ID.
 pub(crate) fn mode(machine: &Machine, cluster_id: &str) -> OutgoingMode {
     match read_document(machine) {
         Some((stored, _)) if stored.cluster != cluster_id => OutgoingMode::Restored,
         Some((stored, _)) if stored.paused => OutgoingMode::Paused,
-        // Nothing was ever to be sent.
+        // The switch is on, or there is no document yet.
         _ => OutgoingMode::On,
     }
 }
 
-/// Pauses what goes out, or lets it go on. If `only_first`, nothing happens if that was ever said.
-///
-/// # Errors
-///
-/// [`CommandError`]
+/// Pauses or resumes webhooks and schedules, and records this cluster's ID. With `only_if_unset`, an existing document
+/// is left unchanged.
 pub(crate) async fn set_paused(
     node: &Node,
     paused: bool,

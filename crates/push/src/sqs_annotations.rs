@@ -1,37 +1,38 @@
-//! The part of a queue's [notes](crate::Notes) that applies only to SQS requests.
+//! The part of a queue's [annotations](crate::Annotations) that applies only to SQS requests.
 
 use serde::{Deserialize, Serialize};
 
-/// The field names are a stored format.
+/// The SQS attributes of a queue that its policy cannot express. The field names are a stored format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SqsAnnotations {
-    /// Seconds since 1970; 0 if unknown.
+    /// When the queue was created, in seconds since 1970; 0 if unknown.
     pub created: u64,
-    /// The same for the last change.
+    /// When the queue was last changed, in seconds since 1970.
     pub modified: u64,
-    /// `DelaySeconds`
+    /// The SQS attribute `DelaySeconds`.
     pub delay_s: u32,
-    /// `ReceiveMessageWaitTimeSeconds`
+    /// The SQS attribute `ReceiveMessageWaitTimeSeconds`.
     pub wait_s: u32,
-    /// `MaximumMessageSize`
+    /// The SQS attribute `MaximumMessageSize`.
     pub bytes_max: Option<u32>,
-    /// A processing timeout of 1, which is the minimum, stands for 0.
+    /// Whether `VisibilityTimeout` is 0. The policy then has its minimum processing timeout of 1 s.
     pub zero_visibility: bool,
-    /// `ContentBasedDeduplication`
+    /// The SQS attribute `ContentBasedDeduplication`.
     pub content_dedup: bool,
     /// Whether `DeduplicationScope` is `messageGroup`.
     pub dedup_per_group: bool,
     /// Whether `FifoThroughputLimit` is `perMessageGroupId`.
     pub throughput_per_group: bool,
-    /// As the client spelled it, because Terraform polls until it reads back what it wrote.
+    /// The ARN of the dead-letter queue as the client spelled it, because Terraform polls until it reads back what it
+    /// wrote.
     pub dead_letter_arn: Option<String>,
-    /// `RedriveAllowPolicy`, likewise.
+    /// The SQS attribute `RedriveAllowPolicy`, with its ARNs as the client spelled them.
     pub allow_policy: Option<String>,
 }
 
 impl SqsAnnotations {
-    /// Parses only this part of the notes. Returns the defaults if they have none.
+    /// Parses only this part of a queue's annotations. Returns the defaults if they have none.
     pub fn read(annotations: &[u8]) -> Self {
         #[derive(Default, Deserialize)]
         struct OnlySqs {

@@ -1,3 +1,5 @@
+//! The changes that `apply` reports, and the keys that identify rows.
+
 use bytes::Bytes;
 use trellis_types::{JobId, NodeId, SessionId};
 
@@ -6,58 +8,56 @@ use crate::{
     managed::{DocumentId, MessageGroupId, Resolution, SegmentRecord},
 };
 
-/// The only way out of the machine: the disk, live views and counters all read this list.
-///
-/// It names what may have changed; the value is the machine's row of that key
-/// ([`Machine::row`](crate::Machine::row)), `None` meaning that it is gone.
+/// One effect of `apply` on the state. The store and other consumers follow the state through these changes (design
+/// 3.6).
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// A new job's body. The job's own row is named by a `Row` beside it.
+    /// The body of a new job. A [`Self::Row`] change in the same outcome names the job's metadata.
     Body {
-        /// Whose.
         job: JobId,
-        /// The content, not a slice of the entry's buffer.
+        /// A copy, so that it does not keep the entry's buffer alive.
         body: Bytes,
     },
-    /// The row of this key.
+    /// The row with this key may have changed. [`Machine::row`](crate::Machine::row) returns its new value, or `None`
+    /// if it was deleted.
     Row(Key),
-    /// A record of message history. It is deleted with the row of its segment. If it keeps a body, the store copies
-    /// the job's.
+    /// A record of message history. It is deleted together with the row of its segment. If the record keeps a body, the
+    /// store copies the job's body into it.
     HistoryRecord(Box<SegmentRecord>),
 }
 
-/// Names one row of the machine's image. Every put moves some, so it stays small: see the test below.
+/// The key of one [`Row`](crate::Row) of the replicated state. Every put creates several keys, so a test keeps this
+/// type small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Key {
-    /// The one row of counters, time and settings.
+    /// The single row with the cluster time, global counters and settings.
     Meta,
-    /// A tube.
     Tube(TubeId),
-    /// A job's header.
+    /// A job's metadata, without its body.
     Job(JobId),
-    /// What is known of a node's origins.
+    /// The latest incarnation of a node.
     Incarnation(NodeId),
-    /// A parked reserve.
+    /// A session's blocked reserve or pull.
     BlockedReserve(SessionId),
-    /// What makes a tube a queue.
+    /// The configuration of a managed queue.
     Queue(TubeId),
-    /// What a queue counts.
+    /// The counters of a managed queue.
     Counters(TubeId),
-    /// The past of a queue in steps of one length.
+    /// A queue's statistics over time, at one resolution.
     TimeSeries(TubeId, Resolution),
-    /// What is special about a message.
+    /// A message's optional attributes, such as its key, labels and failure count.
     Attributes(JobId),
-    /// The messages of one key.
+    /// The messages of a queue that share one key.
     MessageGroup(MessageGroupId),
-    /// A remembered request.
+    /// A deduplication record, identified by its hash.
     DedupRecord([u64; 2]),
-    /// A small named value.
+    /// A small named value, such as a token or schedule, that is opaque to the state machine.
     Document(DocumentId),
-    /// Which group owns which tube.
+    /// The routing table, which assigns tubes to groups.
     Routing,
-    /// A segment of message history.
+    /// A segment of message history, identified by its number.
     HistorySegment(u64),
-    /// The worker of a session.
+    /// The description of a session's worker.
     Worker(SessionId),
 }
 

@@ -1,3 +1,5 @@
+//! The commands that log entries carry: those of client sessions, and those of the leader.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,145 +14,127 @@ use crate::{
     },
 };
 
-/// Everything that a session or an origin can do to the world. What is not listed here cannot
-/// happen. Reads are not listed: they never enter the log.
-///
-/// Source: design 3; protocol 5.
+/// A state change that a session or its node submits in a batch (design 3, protocol 5). Reads are not commands, because
+/// they never enter the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A new job (protocol 5.1). `ttr` 0 becomes 1 in apply.
+    /// Creates a job (protocol 5.1).
     Put {
-        /// Where it goes.
         tube: TubeName,
-        /// Its urgency.
         priority: Priority,
-        /// How long it stays delayed; 0 makes it ready at once.
+        /// 0 makes the job ready at once.
         delay: Seconds,
-        /// How long a worker may hold it.
+        /// The time to run: how long a reservation of the job lasts. `apply` treats 0 as 1.
         ttr: Seconds,
-        /// Its opaque content.
         body: Bytes,
     },
-    /// The best ready job of `tubes`, or a place in line for one (protocol 5.3).
+    /// Reserves the most urgent ready job of `tubes`, or blocks until there is one (protocol 5.3).
     Reserve {
-        /// The watch list; never empty.
+        /// The session's watch list.
         tubes: Vec<TubeName>,
-        /// How long to wait: not at all (0), so many seconds, or for ever (`None`).
+        /// How long to block. 0 never blocks, and `None` blocks indefinitely.
         timeout: Option<Seconds>,
     },
-    /// That very job, wherever it is, unless it is held (protocol 5.4).
-    ReserveJob {
-        /// Which.
-        job: JobId,
-    },
-    /// Ends a job (protocol 5.5).
-    Delete {
-        /// Which.
-        job: JobId,
-    },
-    /// Gives a held job back (protocol 5.6).
+    /// Reserves a job by ID, in any tube, unless it is already reserved (protocol 5.4).
+    ReserveJob { job: JobId },
+    /// Deletes a job, unless another session has reserved it (protocol 5.5).
+    Delete { job: JobId },
+    /// Makes a job that the session has reserved ready or delayed again (protocol 5.6).
     Release {
-        /// Which.
         job: JobId,
-        /// Its new urgency.
+        /// The job's new priority.
         priority: Priority,
-        /// How long it stays delayed.
         delay: Seconds,
     },
-    /// Lays a held job aside (protocol 5.7).
+    /// Buries a job that the session has reserved (protocol 5.7).
     Bury {
-        /// Which.
         job: JobId,
-        /// Its new urgency.
+        /// The job's new priority.
         priority: Priority,
     },
-    /// Starts the hold's TTR again (protocol 5.8).
-    Touch {
-        /// Which.
-        job: JobId,
-    },
-    /// Makes buried, else delayed, jobs of a tube ready (protocol 5.11).
+    /// Restarts the TTR of a job that the session has reserved (protocol 5.8).
+    Touch { job: JobId },
+    /// Makes a tube's buried jobs ready or, if it has none, its delayed jobs (protocol 5.11).
     Kick {
-        /// The used tube.
         tube: TubeName,
-        /// At most so many.
+        /// The maximum number of jobs to kick.
         bound: u32,
     },
-    /// A portion of a kick that is too large for one entry: looks at one kind of jobs only, so that
-    /// what comes behind the last buried one is not kicked as well.
+    /// One chunk of a `kick` that is too large for one entry.
+    ///
+    /// It names the kind of job to kick. Otherwise, a chunk that follows the last buried job would go on to kick
+    /// delayed jobs.
     KickChunk {
-        /// The used tube.
         tube: TubeName,
-        /// At most so many.
+        /// The maximum number of jobs to kick in this chunk.
         bound: u32,
-        /// Delayed jobs instead of buried ones.
+        /// Whether to kick delayed jobs instead of buried ones.
         delayed: bool,
     },
     /// Makes one buried or delayed job ready (protocol 5.12).
-    KickJob {
-        /// Which.
-        job: JobId,
-    },
-    /// Holds back a tube's ready jobs (protocol 5.13).
+    KickJob { job: JobId },
+    /// Stops reserves from taking jobs of a tube for a time (protocol 5.13).
     PauseTube {
-        /// Which.
         tube: TubeName,
-        /// For how long; 0 ends a pause.
+        /// The length of the pause. 0 ends a running pause.
         delay: Seconds,
     },
-    /// The client closed its sending side: if its reserve is still parked the reply is
-    /// `TIMED_OUT`, else nothing. Never Skipped.
+    /// Completes the session's blocked reserve, if it has one, with `TIMED_OUT`. The node submits this when a client
+    /// half-closes its connection. It is never skipped.
     CancelReserve,
-    /// The session is over: its wait goes, then its holds return in order of reservation. Never
-    /// Skipped.
+    /// Ends the session: removes its blocked reserve, and then releases its jobs in the order in which they were
+    /// reserved. It is never skipped.
     CloseSession {
-        /// What its client was not told of.
+        /// The reservations that the client never received.
         undelivered: UndeliveredJobs,
-        /// The connection ended without a `quit`, while its node went on: in a queue that is a failure of
-        /// what the client held.
+        /// The connection ended without `quit` while its node was healthy. In a managed queue, this counts as a failure
+        /// of the messages that the client held.
         lost: bool,
-        /// The cluster has closed the connection, so the reservations that the client knows of are orphaned for at most
+        /// If the cluster closed the connection, the reservations that the client received are orphaned for at most
         /// this many milliseconds. 0 releases them. Ignored below feature level 4.
         keep_ms: u64,
     },
-    /// A `ReserveJob`, `Delete`, `Release`, `Bury` or `Touch` that first takes over the job's reservation if it is
-    /// orphaned or its node is suspended. If a session of another active node has it, the answer is
-    /// [`Answer::HeldBy`](crate::Answer::HeldBy), and the session's later commands in the batch are skipped. Feature
-    /// level 4.
+    /// Wraps a `ReserveJob`, `Delete`, `Release`, `Bury` or `Touch`, which first takes over the job's reservation if it
+    /// is orphaned or its node is suspended. Requires feature level 4.
+    ///
+    /// If a session of another active node holds the job, the reply is
+    /// [`CommandReply::ReservedBy`](crate::CommandReply::ReservedBy), and the claiming session's later commands in the
+    /// batch are skipped.
     Claim(Box<Command>),
-    /// Of the origin itself: keeps the tube until its current pause ends, even without references. Feature level 4.
+    /// Keeps a paused tube until its pause ends, even without references. The node submits this on its own behalf.
+    /// Requires feature level 4.
     KeepPause(TubeName),
-    /// Of the origin itself: it has (`set`) or no longer has sessions that use or watch `tube`.
-    /// Idempotent. Never Skipped.
+    /// Records whether any session of the node uses or watches `tube`, which keeps the tube in existence (design 7.8).
+    /// The node submits this on its own behalf. It is idempotent and never skipped.
     TubeRef {
-        /// Which tube.
         tube: TubeName,
-        /// Whether the reference is set or cleared.
+        /// `true` adds the node's reference, and `false` removes it.
         set: bool,
     },
-    /// Makes a tube a queue, or gives a queue another policy.
+    /// Creates a managed queue, converts a tube into one, or changes a queue's policy.
     SetQueue(Box<SetQueue>),
-    /// Makes an empty queue a plain tube again.
+    /// Deletes a managed queue, leaving a plain tube. The queue must be empty unless the command also purges its
+    /// messages.
     DropQueue(Box<DropQueue>),
-    /// Puts messages into a queue.
+    /// Adds messages to a managed queue.
     Send(Box<SendCommand>),
-    /// Takes messages of a queue, or waits for some.
+    /// Receives messages from a managed queue, or blocks until there are some.
     Pull(Box<PullCommand>),
-    /// Says what became of messages.
+    /// Reports the results of deliveries, such as acknowledgements and failures.
     Settle(Box<SettleCommand>),
-    /// Does something to many messages.
+    /// Applies one action to many messages.
     Bulk(Box<BulkCommand>),
-    /// Replaces a document.
+    /// Creates, replaces or deletes a document by compare-and-swap (design 16.6).
     ReplaceDocument(Box<ReplaceDocument>),
-    /// Names the worker of this session until it is closed. Feature level 3.
+    /// Describes the session's worker until the session is closed. Requires feature level 3.
     Identify(Arc<WorkerInfo>),
-    /// A command that this binary could not decode although its frame was sound. Every node
-    /// decides so equally; its answer is [`Answer::Undecodable`](crate::Answer::Undecodable).
+    /// Stands for a command in a valid batch that could not be decoded. Every node rejects it in the same way, with
+    /// [`CommandReply::Undecodable`](crate::CommandReply::Undecodable).
     Undecodable,
 }
 
 impl Command {
-    /// The job of a command that [`Self::Claim`] can contain.
+    /// Returns the command's job if [`Self::Claim`] can wrap the command.
     pub fn claimed_job(&self) -> Option<JobId> {
         match self {
             Self::ReserveJob { job }
@@ -163,85 +147,88 @@ impl Command {
     }
 }
 
-/// Holds of a session that its client was not told of: it was given them when it had gone. Counts from
-/// feature level 2 on.
+/// The reservations of a closing session that its client never received, for example because they were made after it
+/// disconnected (design 7.9). They do not count as attempts. Ignored below feature level 2.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UndeliveredJobs {
-    /// All from this number on ([`Machine::next_sequence`](crate::Machine::next_sequence)).
+    /// Selects the reservations with this sequence number or a higher one; see
+    /// [`Machine::next_sequence`](crate::Machine::next_sequence).
     pub from_sequence: Option<u64>,
-    /// And those of these jobs.
+    /// Also selects the reservations of these jobs.
     pub jobs: Vec<JobId>,
 }
 
-/// What the leader alone may say. Those that name an origin do nothing to another run of the same
-/// node.
+/// A command that the leader proposes itself, outside any batch (design 3, 6, 7, 11, 12).
 ///
-/// Source: design 3, 6, 7, 11, 12.
+/// A command that suspends, resumes, revokes or ends an incarnation is ignored unless that exact incarnation is open. A
+/// late command therefore cannot affect the node's next incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaderCommand {
-    /// A new run of a node may send batches. Ignored unless above the highest run known of that
-    /// node; a repeat changes nothing; a higher one ends the earlier run.
+    /// Allows a new incarnation to submit batches, and ends the node's previous one. Ignored if the node is retired or
+    /// has already opened this epoch or a higher one.
     OpenIncarnation(IncarnationId),
-    /// The origin is not present: its waiters are passed over.
+    /// Marks the node as unreachable. Its blocked reserves receive no jobs until it is resumed (design 6.3).
     SuspendIncarnation(IncarnationId),
-    /// The origin is present again: ready jobs are offered to its waiters in the same apply.
+    /// Ends a suspension, and assigns ready jobs to the node's blocked reserves in the same entry.
     ResumeIncarnation(IncarnationId),
-    /// The origin's lease is over: its waits go, then all its holds return.
+    /// Ends an incarnation, typically because its node lease has expired. Removes its blocked reserves, and then
+    /// releases its jobs.
     ExpireIncarnation(IncarnationId),
-    /// As [`Self::ExpireOrigin`], but the reservations of beanstalkd clients are orphaned. Feature level 4.
+    /// Like [`Self::ExpireIncarnation`], but orphans the reservations of beanstalkd clients instead of releasing them.
+    /// Requires feature level 4.
     OrphanReservations {
-        /// The origin to end.
         incarnation: IncarnationId,
-        /// When the orphaned reservations end at the latest.
+        /// The latest time at which the orphaned reservations end.
         until: Timestamp,
     },
-    /// Gives back what the origin was given after that moment: its delivery lease was over by then, so no
-    /// client was told. Feature level 2.
+    /// Releases the jobs that were reserved for an incarnation after its delivery lease expired. No client has received
+    /// those reservations (design 7.9). Requires feature level 2.
     RevokeReservations {
-        /// Whose holds.
         incarnation: IncarnationId,
-        /// The end of its delivery lease.
+        /// The expiry of the delivery lease.
         after: Timestamp,
     },
-    /// Only moves time.
+    /// Does nothing. The entry's timestamp advances cluster time, which fires the timers that are due.
     Tick,
-    /// Changes one replicated setting.
     Set(Setting),
-    /// The node left the cluster for ever: its id is never accepted again, its origin ends.
+    /// Permanently removes a node: ends its incarnation, and prevents its ID from opening another.
     RetireNode(NodeId),
-    /// This cluster is that group from now on. Ignored if it ever had a job. Feature level 2.
+    /// Gives this cluster a group number, which becomes part of its job IDs. Ignored if the cluster has ever had a job.
+    /// Requires feature level 2.
     JoinGroups(GroupId),
-    /// Which group owns which tube. Ignored unless newer than what is known. Feature level 2.
+    /// Replaces the routing table. Ignored unless the new version is higher. Requires feature level 2.
     SetRouting(Box<RoutingTable>),
-    /// The cluster had a fault. No delivery that is in progress counts as failed if it times out or loses
-    /// its connection. Feature level 3.
+    /// Records a cluster fault. A delivery that is in progress now does not count as failed if it times out or loses
+    /// its connection. Requires feature level 3.
     RecordFault,
-    /// Every fault up to this time is in the log, so deliveries whose deadline had passed by then may time
-    /// out. Feature level 3.
+    /// Confirms that every fault up to this time is in the log, so that deliveries whose deadline had passed by then
+    /// may time out. Requires feature level 3.
     ConfirmHealth(Timestamp),
-    /// As [`Self::RecordFault`], for the deliveries of one queue. Feature level 4.
+    /// Like [`Self::RecordFault`], but only for the deliveries of one queue. Requires feature level 4.
     RecordQueueFault(TubeName),
-    /// See [`MetaRow::skip_ids`](crate::MetaRow::skip_ids). Feature level 4.
+    /// See [`MetaRow::skip_ids`](crate::MetaRow::skip_ids). Requires feature level 4.
     SkipIds(u64),
 }
 
 /// A replicated setting and its new value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// Puts get `OUT_OF_MEMORY` because a present voter is short of disk.
+    /// While this is set, puts get `OUT_OF_MEMORY`. The leader sets it when the cluster is low on disk space (design
+    /// 11.5).
     PutsRefused(bool),
-    /// Most jobs in the cluster.
+    /// The maximum number of jobs in the cluster.
     JobsMax(u64),
-    /// Most body bytes in the cluster.
+    /// The maximum total size of all bodies in the cluster.
     JobBytesMax(u64),
-    /// Most tubes in the cluster.
+    /// The maximum number of tubes in the cluster.
     TubesMax(u64),
-    /// Most names in one reserve.
+    /// The maximum number of tubes that one reserve can list.
     WatchNamesMax(u32),
-    /// What all members agree to understand; never decreases.
+    /// Raises the feature level, which all members must support. A lower value is ignored.
     FeatureLevel(u32),
-    /// The most bytes of message history in all queues; 0 suspends recording. Feature level 3.
+    /// The maximum total size of the message history of all queues. 0 suspends recording. Requires feature level 3.
     HistoryBytesMax(u64),
-    /// Identifies the cluster. If it changes, after a restore or recovery, history has a gap until now. Feature level 3.
+    /// Identifies the cluster that records the message history. The value changes after a restore or recovery, and the
+    /// history is then marked as incomplete up to that time. Requires feature level 3.
     HistoryClusterId(u64),
 }

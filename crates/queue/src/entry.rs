@@ -1,46 +1,41 @@
+//! The decoded form of a log entry, which is the input of the state machine.
+
 use trellis_types::{ConnectionId, IncarnationId, Timestamp};
 
 use crate::{Command, LeaderCommand};
 
-/// One committed line of the replicated log: what time it was, and who asked for what.
-///
-/// Source: design 3.
+/// One committed entry of the replicated log (design 3).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// Cluster time, stamped by the leader that proposed the entry.
+    /// The cluster time, assigned by the leader that proposed the entry.
     pub timestamp: Timestamp,
-    /// What is to be done then.
     pub content: EntryContent,
 }
 
-/// What an entry carries: the merged batches of all nodes, or words of the leader alone.
+/// The commands of an entry. An entry never mixes client commands with leader commands.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EntryContent {
-    /// Batches in the order the leader took them.
+    /// Batches of any nodes, in the order in which the leader accepted them.
     Batches(Vec<Batch>),
-    /// Commands of the leader itself.
     Leader(Vec<LeaderCommand>),
 }
 
-/// Commands of one origin's sessions that travel together.
+/// The commands that one incarnation submits together. A batch is applied completely and once, or not at all.
 ///
-/// `seq` counts 1, 2, 3 … without holes per origin. Once handed to any leader, seq and bytes of a
-/// batch never change. Source: design 5.
+/// Once any leader has received a batch, its sequence number and bytes never change (design 5).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Batch {
-    /// Whose sessions these are.
     pub incarnation: IncarnationId,
-    /// Its place among the origin's batches, from 1.
+    /// The batch's sequence number. Each incarnation counts from 1, without gaps.
     pub seq: u64,
-    /// The commands in order.
+    /// The commands, in the order in which they are applied.
     pub items: Vec<BatchItem>,
 }
 
-/// One command of a batch and the connection that it came from.
+/// One command of a batch, and the connection that submitted it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BatchItem {
-    /// Which connection of the origin; 0 for the origin's own commands (`TubeRef`).
+    /// 0 for a command that the node submits on its own behalf, such as `TubeRef`.
     pub connection: ConnectionId,
-    /// What is to be done.
     pub command: Command,
 }

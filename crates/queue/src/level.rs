@@ -1,30 +1,36 @@
+//! Feature levels, which keep the replicas identical during a rolling upgrade (design 13).
+//!
+//! The level is part of the replicated state, and is raised only when all members support the new one. Until then, a
+//! newer binary behaves exactly like the older release.
+
 use crate::{
     Command,
     managed::{DocumentKind, Message},
 };
 
-/// The highest feature level that this binary understands: of rows, commands and what apply makes of
-/// them. A level belongs to a release, not to a feature: all that changes any of these before the next
-/// release is of this one. Below it everything gives the outcomes, rows and digests of the level that
-/// the machine is at ([`Machine::feature_level`](crate::Machine::feature_level)); 0 is a cluster that is
-/// being formed, and works as 1.
+/// The highest feature level that this binary supports.
+///
+/// A level belongs to a release, not to a feature: all changes to rows, commands or the behavior of `apply` within one
+/// release share it. At a lower [`Machine::feature_level`](crate::Machine::feature_level), this binary produces the
+/// outcomes, rows and digests of that level. Level 0 means that the cluster is still bootstrapping, and behaves like
+/// level 1.
 pub const FEATURE_LEVEL: u32 = 4;
 
-/// The level from which managed queues follow the rules of docs/adr/0015 and 0016: cluster faults cost no
-/// attempt, ordered keys go by arrival, and the cluster finishes the deletion of a queue by itself.
+/// From this level, managed queues follow ADR 0015 and ADR 0016: a cluster fault costs no attempt, messages with an
+/// ordered key are delivered in arrival order, and the state machine completes the deletion of a queue by itself.
 pub const LEVEL_3: u32 = 3;
 
-/// The level from which retention is exact, faults can be recorded for one queue, a partly refused send keeps the
-/// order of its keys, and reservations and pauses outlast the sessions that the cluster ends.
+/// From this level, retention is exact, faults can be recorded for one queue, a partly refused send preserves the order
+/// of each key's messages, and reservations and pauses outlast the sessions that the cluster ends.
 pub const LEVEL_4: u32 = 4;
 
-/// From this level on a hold has a moment at which it began, and a reservation that no client was told of
-/// is not counted against its job.
+/// From this level, a reservation records its start time, and one that no client received does not count against its
+/// job.
 pub(crate) const UNDELIVERED_MIN_LEVEL: u32 = 2;
 
 impl Command {
-    /// The level from which on every member understands this command. It must not enter the log
-    /// before the machine is at that level.
+    /// Returns the feature level that the command requires. It must not enter the log before the state machine has
+    /// reached that level.
     pub fn level(&self) -> u32 {
         match self {
             Self::Send(send) => send.messages.iter().map(Message::level).fold(2, u32::max),
@@ -46,7 +52,7 @@ impl Command {
             | Self::KickJob { .. }
             | Self::PauseTube { .. }
             | Self::CancelReserve
-            // Older versions skip what they do not know of it.
+            // An older release ignores the fields of `CloseSession` that it does not know.
             | Self::CloseSession { .. }
             | Self::TubeRef { .. }
             | Self::Undecodable => 1,
@@ -59,8 +65,8 @@ impl Command {
         }
     }
 
-    /// How many messages it may move: what it counts for wherever commands are counted because each
-    /// takes its time.
+    /// Returns the number of messages that the command may affect, and at least 1. Limits that count commands in order
+    /// to bound the work of `apply` use this weight.
     pub fn weight(&self) -> usize {
         match self {
             Self::Send(send) => send.messages.len().max(1),

@@ -1,5 +1,17 @@
-//! The machine itself: its state and its one entry point. What each command does stands in a file
-//! of its own below.
+//! The state of the replicated state machine, and its entry point, [`Machine::apply`]. The submodules implement the
+//! commands.
+//!
+//! The state has two forms. In memory, it consists of jobs, tubes and sessions, with indexes and timers derived from
+//! them. For storage and snapshots, it is a set of [`Row`](crate::Row)s, from which [`Machine::load`] rebuilds an equal
+//! machine.
+//!
+//! Code that changes a row calls `mark_dirty` first. At the end of each entry, `emit_changes` reports the dirty rows to
+//! the caller and updates the digest.
+//!
+//! Invariants between entries:
+//! - The indexes, timers and counts match the rows. [`Machine::check`] verifies this.
+//! - The digest is the wrapping sum of the fingerprints of all rows.
+//! - No session is blocked on a tube that has a deliverable job, unless its node is suspended.
 
 mod batch;
 mod check;
@@ -51,73 +63,77 @@ use name_map::NameMap;
 use timers::Timers;
 use tubes::Tubes;
 
-/// The replicated state and everything that may happen to it.
+/// The replicated state machine: all jobs, tubes, sessions and managed queues, but no job bodies (design 3 to 7).
 ///
-/// Same entries in, same outcomes and same state out, on every node and for ever. Costs: every
-/// command is O(log n) in jobs, tubes and sessions, times the names it lists or the jobs it moves;
-/// a ready job takes about 140 bytes.
-///
-/// Source: design 3 to 7.
+/// The same entries produce the same outcomes and state on every node. A beanstalkd command costs O(log n) in the
+/// number of jobs, tubes and sessions, for each tube that it lists or job that it moves. A ready job takes about 140
+/// bytes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Machine {
     meta: MetaRow,
     jobs: Jobs,
-    /// Who holds what; a job is in here exactly while it is reserved.
+    /// The current reservation of each reserved job.
     reservations: BTreeMap<JobId, Reservation>,
-    /// The workers of holds that began with a pull.
+    /// The workers of pulled messages, and of messages with an orphaned reservation. For other reservations, the
+    /// session has the worker.
     pull_workers: BTreeMap<JobId, Arc<WorkerInfo>>,
-    /// How many reservations of a job no client was told of. Few jobs have any.
+    /// For each job, the number of its reservations that no client received. Few jobs have an entry.
     undelivered: BTreeMap<JobId, u32>,
-    /// The lengths of trailers. They are not among the attributes, because a move to a plain tube drops those.
+    /// The lengths of the trailers (design 16.8). They are not part of `attributes`, because a move to a plain tube
+    /// drops those.
     trailers: BTreeMap<JobId, u32>,
     tubes: Tubes,
     tube_ids: NameMap<TubeId>,
-    /// The highest run ever opened of each node, so that runs never repeat.
+    /// The highest epoch that each node has ever opened, so that no epoch is opened twice.
     highest_epochs: BTreeMap<NodeId, Epoch>,
-    /// The open origins; of each node at most one, its highest run.
+    /// The open incarnations. A node has at most one, with its highest epoch.
     incarnations: BTreeMap<IncarnationId, IncarnationState>,
     timers: Timers,
     counts: Counts,
-    /// What is special about messages of queues. Few have any; a plain job never.
+    /// The optional attributes of messages in managed queues. A job of a plain tube has none.
     attributes: BTreeMap<JobId, Box<Attributes>>,
-    /// The messages of each key that has some.
+    /// The message groups: one for each key of a queue that currently has messages.
     message_groups: BTreeMap<MessageGroupId, MessageGroup>,
     dead_letters: DeadLetterIndex,
     dedup_records: DedupTable,
     documents: DocumentTable,
-    /// The queue of each history segment, oldest first.
+    /// The queue of each history segment, by segment number and thus oldest first.
     history_segments: BTreeMap<u64, TubeId>,
     report: EntryReport,
-    /// The queues that may have a consumer. Most have none.
+    /// The queues that may have a consumer, such as a webhook. Most queues have none, so this avoids scanning all
+    /// tubes.
     queues_with_consumers: BTreeSet<TubeId>,
-    /// Which group owns which tube; nothing as long as there is only one.
+    /// `None` in an unsharded cluster.
     routing: Option<Box<RoutingTable>>,
-    /// Lanes that may have to show another message. Empty between applies.
+    /// The message groups whose head, the next message to deliver, may have changed. Empty between entries.
     changed_message_groups: BTreeSet<MessageGroupId>,
-    /// The same for the turn that messages without a key share.
+    /// The fair queues in which the head of the messages without a key may have changed. Those messages share one turn.
+    /// Empty between entries.
     changed_shared_turns: BTreeSet<TubeId>,
-    /// Queues in which a place, a turn or a token has become free. Empty between applies.
+    /// The queues whose waiters may have become servable, for example because a concurrency slot, a key or a rate token
+    /// was freed. They are dispatched after the current command or timer, so this is empty between entries.
     queues_to_dispatch: BTreeSet<TubeId>,
-    /// Messages that expired during a delivery which has just ended. Empty between applies.
+    /// Messages whose retention period ended during a delivery that has just finished. They are discarded after the
+    /// current command or timer.
     returned_expired: Vec<JobId>,
-    /// Messages that pulls got in this apply beyond the first of each.
+    /// The number of messages that pulls have received in the current entry, not counting the first of each pull.
     extra_pulled: usize,
-    /// Sum of the fingerprints of all rows but those in `touched`.
+    /// The wrapping sum of the fingerprints of all rows except those in `dirty`.
     digest: u64,
-    /// Rows that this apply has changed or is about to. Empty between applies.
+    /// The rows that the current entry has changed or is about to change. Empty between entries.
     dirty: BTreeSet<Key>,
 }
 
-/// A live reservation.
+/// A job's current reservation. It has the fields of [`JobState::Reserved`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Reservation {
     holder: SessionId,
     deadline: Timestamp,
-    /// Orders the holds of one session.
+    /// Orders reservations by when they were made.
     sequence: u64,
-    /// When it began.
+    /// 0 if it is not recorded.
     reserved_at: Timestamp,
-    /// The time that was granted at first; 0 if it is not recorded.
+    /// The TTR that was granted when the reservation began, or 0 if it is not recorded.
     initial_ttr: Seconds,
 }
 
@@ -152,27 +168,29 @@ impl Reservation {
     }
 }
 
-/// What would otherwise have to be counted over all tubes or jobs.
+/// Running totals, which avoid scanning all tubes or jobs.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Counts {
     ready: u64,
-    /// Ready jobs below [`Priority::URGENT_BELOW`](trellis_types::Priority::URGENT_BELOW).
+    /// The ready jobs with a priority below [`Priority::URGENT_BELOW`](trellis_types::Priority::URGENT_BELOW).
     urgent: u64,
     buried: u64,
+    /// The number of blocked reserves and pulls.
     waiting: u64,
     job_bytes: u64,
     queues: u64,
-    /// What attributes, memos and documents weigh, in ready jobs.
+    /// The memory of attributes, deduplication records and documents, in units of one ready job. Below feature level 3,
+    /// commands that add such state count it toward the job limit.
     extra_job_equivalents: u64,
-    /// The memory of managed state. It replaces `extras` from feature level 3.
+    /// The memory of managed queues and documents. From feature level 3, limits use this instead of
+    /// `extra_job_equivalents`.
     managed_bytes: u64,
-    /// The size of all history segments.
+    /// The total size of all history segments.
     history_bytes: u64,
 }
 
 impl Machine {
-    /// The machine of a cluster in which nothing has happened yet: no job, the tube `default`, no
-    /// origin, time 0, the settings at their defaults.
+    /// Returns the state of a new cluster: only the tube `default`, no incarnations, time 0 and default settings.
     pub fn new() -> Self {
         let mut machine = Self::empty(MetaRow {
             next_job: 1,
@@ -190,7 +208,7 @@ impl Machine {
         machine
     }
 
-    /// Nothing at all, not even `default`.
+    /// Returns a machine without any tubes, not even `default`.
     fn empty(meta: MetaRow) -> Self {
         Self {
             meta,
@@ -224,18 +242,17 @@ impl Machine {
         }
     }
 
-    /// Applies one committed entry. Same state and entry in, same outcome out, on every node.
+    /// Applies one committed entry. The outcome depends only on the state and the entry (design 3 and 4).
     ///
-    /// Time moves first (never back), then what is due happens, then the commands run in order.
-    /// There is no `Result`: a refusal is a reply like any other, and nothing here can fail.
-    ///
-    /// Source: design 3 and 4.
+    /// Cluster time advances first, then due timers fire, and then the commands run in order. This cannot fail: a
+    /// rejected command gets a reply like any other.
     pub fn apply(&mut self, entry: &Entry) -> Outcome {
         let mut out = Outcome::default();
-        // Time is in this row, so it changes with every entry.
+        // The meta row contains the time, so every entry may change it.
         self.mark_dirty(Key::Meta);
-        // A new leader's clock may lag behind the old one's; time in the log never runs back.
+        // A timer that is due before time advances was left over by the previous entry.
         let has_backlog = self.next_due().is_some_and(|at| at <= self.meta.now);
+        // A new leader's clock may lag behind its predecessor's, but cluster time never goes backward.
         self.meta.now = self.meta.now.max(entry.timestamp);
         if self.meta.resume_retention(self.meta.now) {
             self.reindex_all_ages();
@@ -263,8 +280,10 @@ impl Machine {
         out
     }
 
-    /// Announces a change of the row `key`: to be called before it happens. The row leaves the
-    /// digest here and comes back, as it is then, when the books are closed.
+    /// Announces a change of the row `key`. Call it before making the change.
+    ///
+    /// The first call in an entry subtracts the row's old fingerprint from the digest, and [`Self::emit_changes`] adds
+    /// the new one. The dead-letter index follows attribute rows in the same way.
     fn mark_dirty(&mut self, key: Key) {
         if self.dirty.insert(key) {
             self.digest = self.digest.wrapping_sub(self.fingerprint(key));
@@ -274,7 +293,7 @@ impl Machine {
         }
     }
 
-    /// Names every changed row once and brings the digest up to date.
+    /// Reports each dirty row once, and adds its new fingerprint to the digest.
     fn emit_changes(&mut self, out: &mut Outcome) {
         for key in std::mem::take(&mut self.dirty) {
             self.digest = self.digest.wrapping_add(self.fingerprint(key));
@@ -293,7 +312,7 @@ impl Machine {
         self.meta.feature_level >= LEVEL_4
     }
 
-    /// The next number for a burial, a hold or a wait.
+    /// Returns the next number of the counter that orders reservations, blocked reserves and buried jobs.
     fn allocate_sequence(&mut self) -> u64 {
         let sequence = self.meta.next_sequence;
         self.meta.next_sequence = sequence.saturating_add(1);
@@ -301,8 +320,8 @@ impl Machine {
     }
 }
 
-/// How many due events may come before the commands of an entry. `is_behind` if the entry before
-/// has left some over.
+/// Returns how many timers may fire before an entry's commands (design 3.3). `has_backlog` means that the previous
+/// entry left due timers unfired.
 fn timer_budget(content: &EntryContent, has_backlog: bool) -> usize {
     match content {
         _ if !has_backlog => limits::TIMERS_PER_ENTRY_MAX,

@@ -1,3 +1,5 @@
+//! The output of the state machine: the replies and events that an entry produces.
+
 use trellis_types::{IncarnationId, JobId, NodeId, SessionId, TubeName};
 
 use crate::{
@@ -5,21 +7,23 @@ use crate::{
     managed::{ManagedReply, Totals},
 };
 
-/// What one entry did: what to tell whom, and what changed.
+/// The result of applying one entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
-    /// In the order in which they happened. A batch's event stands before the deferred answers
-    /// that the batch itself caused.
+    /// The events in the order in which they happened. A batch's event precedes the deferred replies that the batch
+    /// caused.
     pub events: Vec<Event>,
-    /// Every row that may differ from before, and the bodies of new jobs. May name a key twice.
+    /// The rows that may have changed, the bodies of new jobs, and new history records. After [`Self::append`], a key
+    /// may occur more than once.
     pub changes: Vec<Change>,
     /// Messages that a queue's policy discarded, for the node's log.
     pub discarded: Vec<(TubeName, JobId, DiscardReason)>,
-    /// For metrics.
+    /// The wait and run times of messages, for metrics.
     pub timings: Vec<Timing>,
-    /// What was added to the totals of all queues, for metrics.
+    /// The increments of the totals of all queues, for metrics.
     pub totals: Totals,
-    /// The deliveries that a fault ended, or may have ended, and that therefore cost no attempt. For metrics.
+    /// The number of deliveries that a cluster fault may have ended, and that therefore cost no attempt. It is used for
+    /// metrics.
     pub excused_deliveries: u64,
 }
 
@@ -46,11 +50,9 @@ impl Outcome {
 /// How long a message of a queue waited or ran.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The queue.
     pub tube: TubeId,
-    /// What was measured.
     pub kind: TimingKind,
-    /// Milliseconds of cluster time.
+    /// The duration in milliseconds of cluster time.
     pub ms: u64,
 }
 
@@ -74,132 +76,121 @@ pub enum DiscardReason {
     Expired,
 }
 
-/// Something that an origin's node has to know.
+/// A result of `apply` that a node must act on. Every node sees all events, and picks those that concern it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// What became of a batch.
+    /// A batch was applied, skipped or rejected.
     Batch {
-        /// Whose.
         incarnation: IncarnationId,
-        /// Which.
         seq: u64,
-        /// What.
         status: BatchStatus,
     },
-    /// A reserve that was parked is answered.
+    /// A blocked reserve or pull has completed.
     DeferredReply {
-        /// Whose.
         session: SessionId,
-        /// `Reserved`, `TimedOut` or `DeadlineSoon`.
+        /// `Reserved`, `TimedOut` or `DeadlineSoon` for a reserve, and `Managed` for a pull.
         reply: CommandReply,
     },
-    /// The session does not hold the job any more, and its client must not be told that it did: what it
-    /// asked for is to be submitted again.
+    /// The leader has revoked a reservation that the client has not received. The node must not report it, and
+    /// resubmits the request instead.
     Revoked {
-        /// Whose reserve.
+        /// The former holder.
         session: SessionId,
-        /// What it had been given.
         job: JobId,
     },
-    /// Another session has taken over this reservation of a suspended origin. If the client has not been told of it yet,
-    /// it is handled as [`Self::TakenBack`].
+    /// Another session has taken over a reservation of a suspended node. If the client has not received the reservation
+    /// yet, the node handles this like [`Self::Revoked`].
     TakenOver {
         /// The former holder.
         session: SessionId,
-        /// The job.
         job: JobId,
     },
-    /// The origin may send batches from now on.
+    /// The incarnation is open, and may now submit batches.
     Opened(IncarnationId),
-    /// The origin is over; so are its sessions.
+    /// The incarnation has ended, and with it all its sessions.
     Ended(IncarnationId),
-    /// The node is out of the cluster for ever.
+    /// The node was permanently removed from the cluster.
     Retired(NodeId),
 }
 
-/// What became of a batch.
+/// The result of a batch (design 5.5).
 #[derive(Clone, Debug, PartialEq)]
 pub enum BatchStatus {
-    /// It was carried out now: one verdict per item.
+    /// The batch was applied by this entry. Holds one status per command.
     Applied(Vec<CommandStatus>),
-    /// seq ≤ last: it was carried out before.
+    /// The batch was skipped, because its sequence number had already been applied.
     Duplicate,
-    /// seq > last + 1: refused whole; the origin sends again from `last` + 1.
+    /// The batch was rejected, because an earlier one is missing. The node must resend from `last_seq + 1`.
     Gap {
-        /// The last seq carried out.
+        /// The sequence number of the last applied batch.
         last_seq: u64,
     },
-    /// The origin is not open: refused whole.
+    /// The batch was rejected, because its incarnation is not open.
     NotOpen,
 }
 
-/// What became of one command of an applied batch.
+/// The result of one command of an applied batch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandStatus {
-    /// It has this answer.
+    /// The command completed with this reply.
     Reply(CommandReply),
-    /// A reserve that waits; a [`Event::Deferred`] will follow.
+    /// A reserve or pull is blocked. An [`Event::DeferredReply`] will complete it, unless the session ends first.
     Blocked,
-    /// Not carried out, because a reserve of the same session before it in this batch parked, or
-    /// was parked already; to be submitted again when the wait is over.
+    /// The command was not executed, because an earlier command of its session blocked, got
+    /// [`CommandReply::ReservedBy`] or closed the session. If the session is still open, the node resubmits it later
+    /// (design 5.7).
     Skipped,
-    /// Carried out; nobody waits for an answer (`EndWait`, `CloseSession`).
+    /// The command was executed and has no reply, like `CancelReserve` and `CloseSession`.
     NoReply,
 }
 
-/// A reply of the machine. Bodies are not in it: they are read from the store.
+/// The state machine's reply to a command. It contains no job bodies; the node reads those from the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandReply {
-    /// The job's id.
+    /// `put` created this job.
     Inserted(JobId),
-    /// A hold begins.
+    /// The session has reserved a job.
     Reserved {
-        /// Of this job.
         job: JobId,
-        /// The fencing token: how often the job has been reserved, this time included.
+        /// The number of times that the job has been reserved, including this one. It serves as a fencing token.
         attempt: u32,
-        /// The body's length.
+        /// The length of the stored body, including the trailer.
         body_bytes: u32,
-        /// The part of it that is not delivered.
+        /// The length of the trailer: metadata at the end of the stored body that is not delivered as part of it.
         trailer_bytes: u32,
     },
-    /// A held job is inside its safety margin and nothing is ready.
+    /// The reserve got no job, and a reservation of the session is within the safety margin before its deadline.
     DeadlineSoon,
-    /// The wait is over without a job.
+    /// The reserve ended without a job.
     TimedOut,
-    /// Done (delete).
     Deleted,
-    /// Done (release).
     Released,
-    /// Done (bury).
     Buried,
-    /// Done (touch).
     Touched,
-    /// So many jobs were kicked.
+    /// The number of jobs that `kick` made ready.
     Kicked(u32),
-    /// The same for a portion of a kick.
+    /// The reply to [`Command::KickChunk`](crate::Command::KickChunk).
     KickedChunk {
-        /// How many.
+        /// The number of jobs that this chunk made ready.
         count: u32,
-        /// How many of the kind that it looked at are left in the tube.
+        /// The number of jobs of the same kind, buried or delayed, that remain in the tube.
         remaining: u32,
     },
-    /// Done (kick-job).
+    /// The reply to `kick-job`.
     KickedJob,
-    /// Done (pause-tube).
     Paused,
-    /// No such job or tube, or not in the state or hand that the command needs.
+    /// The job or tube does not exist, or the job's state or holder does not allow the command.
     NotFound,
-    /// Nothing was done, because this session of another node has the job. If the session still exists, the reply is
-    /// `NOT_FOUND`; otherwise the command is submitted again when its reservation can be taken over.
+    /// A claim had no effect, because this session of another node holds the job. If that session still exists, the
+    /// client gets `NOT_FOUND`. Otherwise, the node resubmits the claim once the reservation can be taken over.
     ReservedBy(SessionId),
-    /// A bound of the cluster is reached, or puts are refused for want of disk.
+    /// A cluster limit is reached, or puts are refused for lack of disk space.
     OutOfMemory,
-    /// Another group takes new jobs of this tube, or none does for a moment.
+    /// This group does not accept puts to the tube: another group owns it, or its owner is being changed.
     WrongGroup,
-    /// The reference is set or cleared.
+    /// The tube reference was added or removed.
     TubeRefUpdated,
-    /// What a managed queue answers.
+    /// The reply to a command for managed queues or documents.
     Managed(Box<ManagedReply>),
     /// The command could not be decoded.
     Undecodable,

@@ -1,46 +1,55 @@
-//! Which group owns which tube, when several groups share them.
+//! The routing table, which assigns each tube to one group of a sharded cluster (design 17).
+//!
+//! A rule matches an exact tube name or a prefix. An exact name wins over a prefix, and a longer prefix over a shorter
+//! one. A tube without a matching rule belongs to group 0.
+//!
+//! A change of owner takes two versions of the table. In the first, the rule is *pending*: it has a `from` list, the
+//! old owner keeps the tube, and no group accepts puts to it. Once all groups have that version and the old owner has
+//! no jobs in the tube, a second version completes the change. Two groups therefore never accept puts to one tube at
+//! the same time.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use trellis_types::{GroupId, TubeName};
 
-/// The whole table. Group 0 makes new versions of it; every node of every group applies them.
+/// The groups of a sharded cluster, and the rules that assign tubes to them. Group 0 creates each new version, and
+/// every group replicates it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoutingTable {
-    /// Rises with every change.
+    /// Increases with every change.
     pub version: u64,
-    /// All groups, by their numbers.
     pub groups: Vec<GroupEntry>,
+    /// The rules for exact names.
     names: BTreeMap<String, RoutingRule>,
+    /// The rules for prefixes, keyed by the pattern without its `*`.
     prefixes: BTreeMap<String, RoutingRule>,
 }
 
-/// A group and how to find it.
+/// A group's identity and addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupEntry {
-    /// Its number.
     pub number: GroupId,
-    /// The id of the cluster that it is, high half first.
+    /// The group's 128-bit cluster ID, high half first.
     pub cluster_id: [u64; 2],
-    /// Peer addresses of its nodes, host:port. Any of them knows the others.
+    /// The peer addresses of the group's nodes, as `host:port`.
     pub addresses: Vec<String>,
 }
 
-/// Who owns some tubes.
+/// Assigns the tubes that match a pattern to one or more groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoutingRule {
-    /// A tube's name, or the beginning of names and `*`.
+    /// An exact tube name, or a prefix followed by `*`.
     pub pattern: String,
-    /// The owner; of several, each tube has one that follows from its name. Empty while the rule is taken
-    /// back: who would own them without it.
+    /// The owners. If there are several, a hash of each tube's name selects one. The list is empty while the rule is
+    /// being removed, and the next matching rule then decides.
     pub to: Vec<GroupId>,
-    /// Who owns them until every group knows of this rule; nobody takes new jobs meanwhile. Empty: who
-    /// would without this rule.
+    /// Set while the rule is pending: the owners until every group has this version of the table. No group accepts puts
+    /// to the tubes meanwhile. If the list is empty, the next matching rule decides.
     pub from: Option<Vec<GroupId>>,
 }
 
 impl RoutingTable {
-    /// A table with these rules; of two for one pattern the last counts.
+    /// Builds a table. If two rules have the same pattern, the later one wins.
     pub fn new(
         version: u64,
         groups: Vec<GroupEntry>,
@@ -60,17 +69,16 @@ impl RoutingTable {
         table
     }
 
-    /// All rules: whole names first, each kind in order.
+    /// Returns the rules for exact names and then those for prefixes, each in sorted order.
     pub fn rules(&self) -> impl Iterator<Item = &RoutingRule> {
         self.names.values().chain(self.prefixes.values())
     }
 
-    /// The group of this number.
     pub fn group(&self, number: GroupId) -> Option<&GroupEntry> {
         self.groups.iter().find(|group| group.number == number)
     }
 
-    /// Who has the jobs of a tube.
+    /// Returns the group that currently stores the tube's jobs.
     pub fn owner(&self, tube: &TubeName) -> GroupId {
         let owner = self.matching_rules(tube).find_map(|rule| match &rule.from {
             None => rule.pick(&rule.to, tube),
@@ -79,7 +87,7 @@ impl RoutingTable {
         owner.unwrap_or_default()
     }
 
-    /// Who takes new jobs of a tube; nobody while it is being placed.
+    /// Returns the group that accepts puts to the tube, or `None` while its rule is pending.
     pub fn put_target(&self, tube: &TubeName) -> Option<GroupId> {
         match self.matching_rules(tube).next() {
             Some(RoutingRule { from: Some(_), .. }) => None,
@@ -88,7 +96,7 @@ impl RoutingTable {
         }
     }
 
-    /// Who will own a tube when all rules hold.
+    /// Returns the group that will own the tube once no rule is pending.
     pub fn next_owner(&self, tube: &TubeName) -> GroupId {
         let owner = self
             .matching_rules(tube)
@@ -96,7 +104,8 @@ impl RoutingTable {
         owner.unwrap_or_default()
     }
 
-    /// Rules for this tube, the one that counts first: a whole name, then ever shorter beginnings.
+    /// Returns the rules that match the tube in order of precedence: the exact name, and then the prefixes from longest
+    /// to shortest.
     fn matching_rules<'a>(&'a self, tube: &'a TubeName) -> impl Iterator<Item = &'a RoutingRule> {
         let name = tube.as_str();
         let mut end = Bound::Included(name);
@@ -109,7 +118,8 @@ impl RoutingTable {
                     end = Bound::Excluded(prefix.as_str());
                     return Some(rule);
                 }
-                // What is shorter than both and begins them stands before.
+                // This prefix does not match. Any remaining match must be a prefix of the part that it shares with the
+                // name.
                 end = Bound::Included(name.get(..common_len)?);
             }
         });
@@ -118,9 +128,12 @@ impl RoutingTable {
 }
 
 impl RoutingRule {
-    /// The one of `groups` that has this tube: the highest hash of the group and of the name from behind
-    /// the prefix to the next dot. So one group more takes few tubes from the others, and `acme.mail`
-    /// stays beside `acme.mail-dead`. Never changes, or jobs would be lost to their workers.
+    /// Selects the tube's owner among `groups` by rendezvous hashing, so that a new group takes over only its share of
+    /// the tubes.
+    ///
+    /// Only the part of the name from the end of the prefix to the next dot is hashed, which keeps `acme.mail` and
+    /// `acme.mail-dead` together. The result must never change, or workers would look for existing jobs in the wrong
+    /// group.
     fn pick(&self, groups: &[GroupId], tube: &TubeName) -> Option<GroupId> {
         let prefix = self.pattern.strip_suffix('*').unwrap_or_default();
         let rest = tube.as_str().strip_prefix(prefix).unwrap_or_default();
@@ -133,13 +146,12 @@ impl RoutingRule {
     }
 }
 
-/// How many bytes two texts begin with alike.
 fn common_prefix_len(left: &str, right: &str) -> usize {
     let pairs = left.bytes().zip(right.bytes());
     pairs.take_while(|(left, right)| left == right).count()
 }
 
-/// FNV-1a, mixed at the end.
+/// FNV-1a with a final mixing step.
 fn hash(group: GroupId, text: &str) -> u64 {
     let bytes = group.0.to_le_bytes().into_iter().chain(text.bytes());
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -220,7 +232,7 @@ mod tests {
         assert_eq!(table.next_owner(&tube), GroupId(1));
     }
 
-    /// These owners are promises: jobs lie where they were put.
+    /// Jobs stay in the group where they were put, so these owners must be the same in every release.
     #[test]
     fn hashing_tubes_to_groups_is_stable() {
         let table = |to: &[u16]| RoutingTable::new(1, Vec::new(), [rule("t.*", to, None)]);

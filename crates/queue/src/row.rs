@@ -1,3 +1,5 @@
+//! The rows of the replicated state: the form in which it is stored, hashed into the digest, and loaded.
+
 use std::sync::Arc;
 
 use trellis_types::{
@@ -12,86 +14,70 @@ use crate::{
     },
 };
 
-/// Names a tube from its creation to its end; a tube created again has a new one.
+/// A tube's internal ID. A tube that is removed and created again gets a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TubeId(pub u64);
 
-/// One row of the machine's image. All rows together are the whole replicated state but the
-/// bodies; [`Machine::load`](crate::Machine::load) builds the same machine from them.
+/// One row of the replicated state. [`Key`] describes each kind.
+///
+/// The rows contain the whole state except job bodies and history records. [`Machine::load`](crate::Machine::load)
+/// rebuilds an equal machine from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Row {
-    /// Counters, time, settings.
     Meta(MetaRow),
-    /// A tube.
     Tube(TubeRow),
-    /// A job.
     Job(JobRow),
-    /// A node's origins.
     Incarnation(IncarnationRow),
-    /// A parked reserve.
     BlockedReserve(BlockedReserveRow),
-    /// What makes a tube a queue.
     Queue(Box<QueueRow>),
-    /// What a queue counts.
     Counters(Box<CountersRow>),
-    /// The past of a queue.
     TimeSeries(Box<TimeSeriesRow>),
-    /// What is special about a message.
     Attributes(Box<AttributesRow>),
-    /// The messages of one key.
     MessageGroup(Box<MessageGroupRow>),
-    /// A remembered request.
     DedupRecord(Box<DedupRow>),
-    /// A small named value.
     Document(Box<DocumentRow>),
-    /// Which group owns which tube.
     Routing(Box<RoutingTable>),
-    /// A segment of message history.
     HistorySegment(Box<HistorySegmentRow>),
-    /// The worker of a session.
     Worker(WorkerRow),
 }
 
-/// What is there once.
+/// The single row with the cluster time, global counters and replicated settings. [`Setting`](crate::Setting) describes
+/// the settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaRow {
-    /// Cluster time of the last entry.
+    /// The cluster time of the last applied entry.
     pub now: Timestamp,
-    /// The id that the next put gets.
+    /// The ID of the next job.
     pub next_job: u64,
-    /// The id that the next new tube gets.
+    /// The ID of the next tube.
     pub next_tube: u64,
-    /// Next number for burials, reservations and waits: what orders them.
+    /// The next sequence number. One counter orders reservations, blocked reserves and buried jobs.
     pub next_sequence: u64,
-    /// Accepted puts since the cluster was formed.
+    /// The number of jobs created since the cluster was bootstrapped.
     pub total_jobs: u64,
-    /// TTR expiries since the cluster was formed.
+    /// The number of TTR expiries since the cluster was bootstrapped.
     pub job_timeouts: u64,
-    /// See [`Setting`](crate::Setting).
     pub puts_refused: bool,
-    /// See [`Setting`](crate::Setting).
     pub jobs_max: u64,
-    /// See [`Setting`](crate::Setting).
     pub job_bytes_max: u64,
-    /// See [`Setting`](crate::Setting).
     pub tubes_max: u64,
-    /// See [`Setting`](crate::Setting).
     pub watch_names_max: u32,
-    /// See [`Setting`](crate::Setting).
     pub feature_level: u32,
-    /// Node ids that are never accepted again, ascending.
+    /// The IDs of removed nodes, in ascending order. They can never open an incarnation again.
     pub retired: Vec<NodeId>,
-    /// Holds with a lower sequence number were in progress during a cluster fault. 0 below level 3.
+    /// Reservations with a lower sequence number were in progress during a cluster fault. It is 0 below feature
+    /// level 3.
     pub fault_sequence: u64,
-    /// See [`LeaderCommand::ConfirmHealth`](crate::LeaderCommand::ConfirmHealth). 0 below level 3.
+    /// See [`LeaderCommand::ConfirmHealth`](crate::LeaderCommand::ConfirmHealth). It is 0 below feature level 3.
     pub health_confirmed: Timestamp,
-    /// The first job id given out at level 3; 0 below it.
+    /// The value of `next_job` when the cluster reached feature level 3, or 0 below that level.
     pub first_level_3_job: u64,
-    /// See [`Setting`](crate::Setting). `None` until the leader sets it.
+    /// `None` until the leader sets it.
     pub history_bytes_max: Option<u64>,
-    /// See [`Setting`](crate::Setting). 0 until the leader sets it.
+    /// 0 until the leader sets it.
     pub history_cluster_id: u64,
-    /// The periods that do not count toward retention, oldest first: one for each restore. Empty below level 4.
+    /// The periods that do not count toward retention, oldest first. Each restore from a backup adds one. Empty below
+    /// feature level 4.
     pub retention_pauses: Vec<RetentionPause>,
 }
 
@@ -100,31 +86,34 @@ pub struct MetaRow {
 pub struct RetentionPause {
     /// When the backup was taken.
     pub from: Timestamp,
-    /// The time of that entry; equal to `from` until it is applied.
+    /// The time of the restored cluster's first entry. It equals `from` until that entry is applied.
     pub until: Timestamp,
 }
 
 impl MetaRow {
-    /// Raises the feature level. It never falls: a level that was in force has entries in the log that
-    /// need it. No other row has to change, so a restore can apply this to an image.
+    /// Raises the feature level. A lower value is ignored, because the log may already contain entries that need the
+    /// current level.
+    ///
+    /// Only this row changes, so a restore can apply it directly to the rows of a backup.
     pub fn raise_level(&mut self, level: u32) {
         if self.feature_level < crate::LEVEL_3 && level >= crate::LEVEL_3 {
-            // Faults were not recorded until now.
+            // Lower levels did not record faults, so assume one for every reservation in progress.
             self.fault_sequence = self.next_sequence;
             self.first_level_3_job = self.next_job;
         }
         self.feature_level = self.feature_level.max(level);
     }
 
-    /// Skips job IDs and sequence numbers that a lost cluster may have assigned. Clients remember both: the sequence
-    /// numbers as versions of queues and documents, and as the bounds of selections.
+    /// Skips job IDs and sequence numbers that a lost cluster may have assigned, after a restore or recovery. Clients
+    /// remember both: they see sequence numbers as the versions of queues and documents, and as the bounds of
+    /// selections.
     pub fn skip_ids(&mut self, count: u64) {
         self.next_job = self.next_job.saturating_add(count);
-        // The gap of the IDs can be too large to repeat within the 53 bits of a JSON number.
+        // Cap this gap, so that sequence numbers stay within the 53 bits of a JSON number after repeated restores.
         self.next_sequence = self.next_sequence.saturating_add(count.min(1 << 40));
     }
 
-    /// Stops the retention periods of all messages from this time until the next entry.
+    /// Stops the retention periods of all messages from the time `from` until the next entry.
     pub fn pause_retention(&mut self, from: Timestamp) {
         let from = from.max(self.now);
         self.retention_pauses.pop_if(|last| last.until == last.from);
@@ -132,14 +121,14 @@ impl MetaRow {
             .push(RetentionPause { from, until: from });
     }
 
-    /// Ends a pause that began before `now`. Returns whether there was one.
+    /// Ends the open retention pause if it began before `now`, and returns whether it did.
     pub(crate) fn resume_retention(&mut self, now: Timestamp) -> bool {
         let last = self.retention_pauses.last_mut();
         let open = last.filter(|last| last.until == last.from && last.from < now);
         open.map(|pause| pause.until = now).is_some()
     }
 
-    /// When a retention period that began at `since` ends.
+    /// Returns the end of a retention period that began at `since`, extended by the pauses that overlap it.
     pub(crate) fn retention_end(&self, since: Timestamp, retention: Seconds) -> Timestamp {
         let extend = |end: Timestamp, pause: &RetentionPause| match pause.from < end {
             true => end.after_ms(pause.until.ms_since(pause.from.max(since))),
@@ -151,130 +140,117 @@ impl MetaRow {
     }
 }
 
-/// A tube that exists.
+/// The stored form of a tube.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TubeRow {
-    /// Its key.
     pub id: TubeId,
-    /// Its name, unique among tubes.
     pub name: TubeName,
-    /// Origins that have sessions using or watching it, ascending. From level 4, the default origin keeps a paused tube.
+    /// The incarnations whose sessions use or watch the tube, in ascending order. From feature level 4, this may
+    /// include the all-zero incarnation, which keeps a paused tube until its pause ends.
     pub references: Vec<IncarnationId>,
-    /// Length of the running pause; 0 if none.
+    /// The length of the current pause, or 0 if the tube is not paused.
     pub pause: Seconds,
-    /// When the running pause ends; meaningless without one.
+    /// When the current pause ends. It has no meaning if the tube is not paused.
     pub pause_until: Timestamp,
-    /// Accepted puts since the tube was created.
+    /// The number of jobs put into the tube since it was created.
     pub total_jobs: u64,
-    /// Deleted jobs since the tube was created.
+    /// The number of jobs deleted from the tube since it was created.
     pub deletes: u64,
-    /// Successful pauses since the tube was created.
+    /// The number of `pause-tube` commands since the tube was created.
     pub pauses: u64,
 }
 
-/// A job's header.
+/// The stored form of a job's metadata. The body is stored separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobRow {
-    /// Its key.
     pub id: JobId,
-    /// Its place among jobs of equal priority: its id for a put.
+    /// Orders jobs of equal priority. It normally equals the job's ID (design 3.5).
     pub order: u64,
-    /// Its tube; another one only if it is moved out of or into a queue.
+    /// It changes only if the job is moved into or out of a managed queue.
     pub tube: TubeId,
-    /// Urgency.
     pub priority: Priority,
-    /// The delay last requested.
+    /// The delay that was last requested.
     pub delay: Seconds,
-    /// How long a worker may hold it. 0 for a message that follows its queue's processing timeout (level 3).
+    /// The time to run. From feature level 3, 0 means that a message uses its queue's processing timeout.
     pub ttr: Seconds,
-    /// When it was put.
     pub created: Timestamp,
-    /// Where it is in its life.
     pub state: JobState,
-    /// Reservations so far: the fencing token of a hold.
+    /// The number of reservations so far. It is also the fencing token of the current one.
     pub reserves: u32,
-    /// Those of them that no client was told of.
+    /// How many of those reservations no client received.
     pub undelivered: u32,
-    /// TTR expiries so far.
+    /// The number of TTR expiries so far.
     pub timeouts: u32,
-    /// Releases so far.
     pub releases: u32,
-    /// Burials so far.
     pub buries: u32,
-    /// Kicks so far.
     pub kicks: u32,
-    /// Length of the body.
+    /// The length of the stored body, including the trailer.
     pub body_bytes: u32,
-    /// CRC-32C of the body.
+    /// The CRC-32C of the stored body.
     pub body_crc: u32,
     /// See [`Message::trailer_bytes`](crate::managed::Message::trailer_bytes).
     pub trailer_bytes: u32,
-    /// The worker that has pulled it (level 3).
+    /// The worker that has pulled the message, or whose reservation of it is orphaned. Recorded from feature level 3.
     pub worker: Option<Arc<WorkerInfo>>,
 }
 
-/// Where a job is in its life.
+/// The four beanstalkd job states, with the data that each one needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobState {
-    /// May be reserved.
     Ready,
-    /// Becomes ready at `until`.
+    /// The job becomes ready at `until`.
     Delayed {
-        /// When.
         until: Timestamp,
     },
-    /// Held.
     Reserved {
-        /// By whom.
+        /// The session that holds the job. It is [`SessionId::ORPHAN`] for an orphaned reservation, and the default ID
+        /// for a message lease, which has no session.
         holder: SessionId,
-        /// Its TTR is over when now > deadline.
+        /// The TTR expires once cluster time is past this deadline.
         deadline: Timestamp,
-        /// Orders the holds of one session.
+        /// Orders reservations by when they were made.
         sequence: u64,
-        /// When it was reserved; 0 below feature level 2.
+        /// 0 if the reservation was made below feature level 2, or if a `touch` took it over.
         reserved_at: Timestamp,
-        /// The time that was granted at first; 0 in a plain tube and below feature level 3.
+        /// The TTR that was granted when the reservation began. It is 0 in a plain tube and below feature level 3.
         initial_ttr: Seconds,
     },
-    /// Laid aside.
     Buried {
-        /// Orders the burials of one tube.
+        /// Orders the buried jobs of a tube by when they were buried.
         sequence: u64,
     },
 }
 
-/// What is known of one node's origins. Stays when an origin ends, so that runs never repeat.
+/// The stored form of a node's latest incarnation. The row remains after the incarnation ends, so that its epoch cannot
+/// be opened again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IncarnationRow {
-    /// Its key.
     pub node: NodeId,
-    /// The highest run ever opened.
+    /// The highest epoch that the node has ever opened.
     pub highest_epoch: Epoch,
-    /// Whether that run is open.
+    /// Whether the incarnation with that epoch is still open.
     pub open: bool,
-    /// The last batch of the open run that was carried out.
+    /// The sequence number of its last applied batch, or 0 once it has ended.
     pub last_seq: u64,
-    /// Whether its waiters are passed over.
+    /// Whether it is suspended, so that its blocked reserves receive no jobs.
     pub suspended: bool,
 }
 
-/// A parked reserve.
+/// The stored form of a blocked reserve or pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockedReserveRow {
-    /// Its key.
     pub session: SessionId,
-    /// Its place in line.
+    /// The position in the wait queues. Lower numbers are served first.
     pub sequence: u64,
-    /// What it watches. A tube that does not exist (any more) is waited for by name.
+    /// The watched tubes. They are stored by name, because they need not exist.
     pub tubes: Vec<TubeName>,
-    /// When it times out; `None` is never.
+    /// `None` if the reserve has no timeout.
     pub timeout_at: Option<Timestamp>,
-    /// What it waits for if it is a pull.
+    /// The options of a pull, or `None` for a beanstalkd reserve.
     pub pull: Option<PullOptions>,
 }
 
 impl Row {
-    /// The key of this row.
     pub fn key(&self) -> Key {
         match self {
             Self::Meta(_) => Key::Meta,

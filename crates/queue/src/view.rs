@@ -1,122 +1,104 @@
+//! Read-only views of the state, which queries such as `stats`, `stats-job` and `stats-tube` return.
+
 use trellis_types::{Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, TubeName};
 
-/// What `stats-job` tells (protocol 7.4); times are relative to the `now` asked for.
+/// The data of `stats-job` (protocol 7.4). Times are relative to the `now` of the query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobView {
-    /// The job.
     pub id: JobId,
-    /// Its tube.
     pub tube: TubeName,
     /// `ready`, `delayed`, `reserved` or `buried`.
     pub state: &'static str,
-    /// Who holds it.
+    /// The session that has reserved the job.
     pub holder: Option<SessionId>,
-    /// Its urgency.
     pub priority: Priority,
-    /// Whole seconds since the put.
+    /// The whole seconds since the job was created.
     pub age_seconds: u64,
-    /// The delay last requested.
+    /// The delay that was last requested.
     pub delay: Seconds,
-    /// Its TTR.
     pub ttr: Seconds,
-    /// Whole seconds to the TTR deadline or to maturity, else 0.
+    /// The whole seconds until the TTR or the delay ends. It is 0 for a ready or buried job.
     pub time_left_seconds: u64,
-    /// Reservations that a client was told of.
+    /// The number of reservations, without those that no client received.
     pub reserves: u32,
-    /// TTR expiries.
+    /// The number of TTR expiries.
     pub timeouts: u32,
-    /// Releases.
     pub releases: u32,
-    /// Burials.
     pub buries: u32,
-    /// Kicks.
     pub kicks: u32,
-    /// Length of its body.
     pub body_bytes: u32,
-    /// CRC-32C of its body.
+    /// The CRC-32C of the stored body.
     pub body_crc: u32,
 }
 
 /// The replicated part of `stats-tube` (protocol 7.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TubeView {
-    /// The tube.
     pub name: TubeName,
-    /// Ready jobs with priority < 1024.
+    /// The number of ready jobs with a priority below 1024.
     pub urgent: u64,
-    /// Ready jobs.
     pub ready: u64,
-    /// Held jobs.
     pub reserved: u64,
-    /// Delayed jobs.
     pub delayed: u64,
-    /// Buried jobs.
     pub buried: u64,
-    /// Accepted puts since the tube was created.
+    /// The number of jobs put into the tube since it was created.
     pub total_jobs: u64,
-    /// Parked reserves that watch it.
+    /// The number of blocked reserves and pulls that watch the tube.
     pub waiting: u64,
-    /// Deleted jobs since the tube was created.
+    /// The number of jobs deleted from the tube since it was created.
     pub deletes: u64,
-    /// Successful pauses since the tube was created.
+    /// The number of `pause-tube` commands since the tube was created.
     pub pauses: u64,
-    /// Length of the running pause; 0 if none.
+    /// The length of the current pause, or 0 if the tube is not paused.
     pub pause: Seconds,
-    /// Whole seconds to its end; 0 if none.
+    /// The whole seconds until the pause ends, or 0 if the tube is not paused.
     pub pause_left_seconds: u64,
 }
 
 /// The replicated part of `stats` (protocol 7.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerView {
-    /// Ready jobs with priority < 1024.
+    /// The number of ready jobs with a priority below 1024.
     pub urgent: u64,
-    /// Ready jobs.
     pub ready: u64,
-    /// Held jobs.
     pub reserved: u64,
-    /// Delayed jobs.
     pub delayed: u64,
-    /// Buried jobs.
     pub buried: u64,
-    /// Body bytes of all jobs.
+    /// The total size of all bodies.
     pub job_bytes: u64,
-    /// TTR expiries.
+    /// The number of TTR expiries since the cluster was bootstrapped.
     pub job_timeouts: u64,
-    /// Accepted puts.
+    /// The number of jobs created since the cluster was bootstrapped.
     pub total_jobs: u64,
-    /// Existing tubes.
     pub tubes: u64,
-    /// Parked reserves.
+    /// The number of blocked reserves and pulls.
     pub waiting: u64,
-    /// Whether puts are refused for want of disk.
+    /// Whether puts are refused for lack of disk space.
     pub puts_refused: bool,
-    /// The replicated feature level.
     pub feature_level: u32,
 }
 
-/// A tube that another group is to own and that can't be given to it.
+/// A tube that a pending routing rule assigns to another group, but that cannot move because it has jobs or is a
+/// managed queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MisplacedTube {
-    /// The tube.
     pub name: TubeName,
-    /// Its jobs.
+    /// The number of jobs in the tube.
     pub jobs: u64,
-    /// Whether it has a policy.
+    /// Whether the tube is a managed queue.
     pub is_queue: bool,
 }
 
-/// What is known of a node's origins.
+/// The state of a node's latest incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IncarnationView {
-    /// The node.
     pub node: NodeId,
-    /// The highest run ever opened.
+    /// The highest epoch that the node has ever opened.
     pub highest_epoch: Epoch,
-    /// The open origin, if there is one.
+    /// The node's open incarnation, or `None` if the latest one has ended.
     pub open: Option<IncarnationId>,
-    /// The last batch of it that was carried out.
+    /// The sequence number of the open incarnation's last applied batch.
     pub last_seq: u64,
-    /// Whether its waiters are passed over.
+    /// Whether the incarnation is suspended, so that its blocked reserves receive no jobs.
     pub suspended: bool,
 }

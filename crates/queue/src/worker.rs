@@ -1,24 +1,23 @@
-//! Who holds a job or waits for one.
+//! Descriptions of workers, which let operators see which client holds or waits for a job.
 
 use std::sync::Arc;
 
 use trellis_types::SessionId;
 
-/// Describes a worker to operators. It has no effect on delivery. Fields that are unknown are empty.
+/// Describes a worker to operators. It has no effect on delivery. Unknown fields are empty.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WorkerInfo {
-    /// How it receives messages.
     pub protocol: Protocol,
-    /// Its IP address, or the host of a webhook receiver.
+    /// The worker's IP address, or the host of a webhook receiver.
     pub address: String,
-    /// The name that it gave itself.
+    /// The name that the worker reported for itself.
     pub name: String,
-    /// The name of its token.
+    /// The name of the access token that the worker used.
     pub token: String,
 }
 
 impl WorkerInfo {
-    /// A worker of which only the address is known.
+    /// Describes a worker that has no name and no token.
     pub fn from_address(protocol: Protocol, address: String) -> Arc<Self> {
         Arc::new(Self {
             protocol,
@@ -32,23 +31,17 @@ impl WorkerInfo {
 /// How a worker receives messages. The numbers are part of the stored format and of the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
-    /// The beanstalkd protocol.
     Beanstalk = 1,
-    /// HTTP pulls.
+    /// Pulls through the HTTP API.
     Http = 2,
-    /// A WebSocket.
     WebSocket = 3,
-    /// Webhooks.
     Webhook = 4,
-    /// The Amazon SQS protocol.
     Sqs = 5,
 }
 
-/// The worker of a session that has identified itself.
+/// The stored form of the worker that a session has described with [`Command::Identify`](crate::Command::Identify).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerRow {
-    /// Its key.
     pub session: SessionId,
-    /// The worker.
     pub worker: Arc<WorkerInfo>,
 }

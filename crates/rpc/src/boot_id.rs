@@ -1,3 +1,12 @@
+//! Boot IDs, which distinguish two processes that use the same node ID.
+//!
+//! If a data directory is copied, two processes can claim to be one node, and the cluster must not count the votes or
+//! acknowledgements of both. Each process therefore generates a random [`BootId`] and sends it with its requests. A
+//! receiver accepts the first boot ID that it sees for a node, and rejects requests with any other.
+//!
+//! A restart changes the boot ID too. A rejection therefore marks the node as a *suspect*. A membership task then
+//! checks which process runs at the node's address, and accepts that one. See ADR 0010.
+
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use parking_lot::Mutex;
@@ -7,21 +16,20 @@ use trellis_types::{
     seeded::{Bug, planted},
 };
 
-/// One process of a node: a random number that it draws when it starts. Two at a time under one node
-/// id are a node and a copy of it.
+/// A random number that a node's process generates at startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BootId(pub u64);
 
 impl BootId {
-    /// Of a process that does not say: it is older than starts are.
+    /// The boot ID is not known, for example because the process runs a version that sends none.
     pub const UNKNOWN: Self = Self(0);
 
-    /// Reads what [`Display`](fmt::Display) writes.
+    /// Parses the format that [`Display`](fmt::Display) writes.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         u64::from_str_radix(text, 16).ok().map(Self)
     }
 
-    /// Whether both are known and differ.
+    /// Whether both IDs are known and differ.
     pub fn conflicts_with(self, other: Self) -> bool {
         self != other
             && self != Self::UNKNOWN
@@ -30,24 +38,24 @@ impl BootId {
     }
 }
 
-/// Sixteen lower-case hexadecimal digits.
+/// Formats the ID as 16 lowercase hexadecimal digits.
 impl fmt::Display for BootId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
 }
 
-/// Who is not the process that a request says.
+/// The reason why the boot IDs of a request were rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BootIdError {
-    /// Another process counts as the node that sent it.
+    /// Another process is accepted as the sending node.
     WrongSender,
-    /// It is meant for another process of this node: often the one before this.
+    /// The request is addressed to another process of this node, often the one before a restart.
     WrongReceiver,
 }
 
-/// Which process counts as which node, as this one knows: who came first, until somebody has looked
-/// and found it gone. Clones are the same.
+/// The boot ID that this process accepts for each node: the first that it has seen, until [`Self::accept`] replaces it.
+/// Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct PeerBootIds(Arc<Inner>);
 
@@ -55,14 +63,13 @@ pub struct PeerBootIds(Arc<Inner>);
 struct Inner {
     own: BootId,
     accepted: Mutex<BTreeMap<NodeId, BootId>>,
-    /// Nodes of whom a request was refused, and whether another process than the one that counts had
-    /// sent it: somebody should look who is there.
+    /// The nodes whose requests were rejected, and whose addresses should be checked. The flag is set if one of the
+    /// rejections was a [`BootIdError::WrongSender`].
     suspects: Mutex<BTreeMap<NodeId, bool>>,
     suspect_added: Notify,
 }
 
 impl PeerBootIds {
-    /// Knows only that this process is `own`.
     pub(crate) fn new(own: BootId) -> Self {
         Self(Arc::new(Inner {
             own,
@@ -70,24 +77,27 @@ impl PeerBootIds {
         }))
     }
 
-    /// This process.
+    /// This process's boot ID.
     pub fn own(&self) -> BootId {
         self.0.own
     }
 
-    /// Who counts as `node`; [`Start::UNKNOWN`] if nobody was heard yet.
+    /// Returns the accepted boot ID of `node`, or [`BootId::UNKNOWN`] if there is none.
     pub fn get(&self, node: NodeId) -> BootId {
         let accepted = self.0.accepted.lock();
         accepted.get(&node).copied().unwrap_or_default()
     }
 
-    /// From now on `start` counts as `node`, and nobody else. [`Start::UNKNOWN`]: whoever comes next.
+    /// Makes `boot_id` the accepted boot ID of `node`. After [`BootId::UNKNOWN`], the next boot ID that the node sends
+    /// is accepted.
     pub fn accept(&self, node: NodeId, boot_id: BootId) {
         self.0.accepted.lock().insert(node, boot_id);
     }
 
-    /// Looks at a request that process `start` of node `from` sends to whom it takes for process `to`.
-    /// If it may not pass, `from` is to be looked at.
+    /// Checks a request from node `from`. `boot_id` is the sender's, and `expected` is the one that the sender believes
+    /// this process to have.
+    ///
+    /// If the check fails, `from` becomes a suspect.
     pub(crate) fn check(
         &self,
         from: NodeId,
@@ -113,8 +123,8 @@ impl PeerBootIds {
         Err(error)
     }
 
-    /// Waits until there are nodes to be looked at, and takes them; with each, whether another process
-    /// than the one that counts spoke for it.
+    /// Waits until there are suspects, then removes and returns them. Each has a flag that is set if a request came
+    /// from a process other than the accepted one.
     pub async fn wait_for_suspects(&self) -> BTreeMap<NodeId, bool> {
         loop {
             let suspects = std::mem::take(&mut *self.0.suspects.lock());

@@ -1,3 +1,8 @@
+//! gRPC channels to other nodes.
+//!
+//! [`Peers`] keeps a separate HTTP/2 connection for each node and [`ChannelKind`], so that bulk transfers such as
+//! snapshots cannot delay heartbeats.
+
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
@@ -14,13 +19,14 @@ use crate::{
     pb::{peer_client::PeerClient, raft_client::RaftClient},
 };
 
-/// A silent connection is asked after this time, and given up after the same time again.
+/// Both the HTTP/2 keepalive interval and the time allowed for its acknowledgement.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// A stream never waits for window updates while this much is in flight: several full entries.
+/// The HTTP/2 flow control window of a stream. It holds several full log entries, so replication rarely waits for
+/// window updates.
 const STREAM_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
-/// The windows of [`Lane::Clients`]. Unread data counts against both, so the connection's window, which is the largest
-/// that HTTP/2 allows, covers a stalled stream for every connection that a node accepts.
+/// The flow control windows of [`ChannelKind::Clients`]. Unread data counts against both. The connection's window is
+/// the largest that HTTP/2 allows, and covers [`API_CONNECTIONS_MAX`] stalled streams.
 const CLIENT_STREAM_WINDOW_BYTES: u32 = 128 * 1024;
 const CLIENT_CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 const _: () = assert!(
@@ -28,39 +34,41 @@ const _: () = assert!(
         < CLIENT_CONNECTION_WINDOW_BYTES as usize
 );
 
-/// What a connection is for. Each has its own, so that no load delays what must be quick.
+/// The kind of traffic on a connection. Each kind has its own connection, so that bulk traffic cannot delay urgent
+/// messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChannelKind {
     /// Log entries.
     Append,
-    /// Heartbeats, votes, leadership transfers.
+    /// Heartbeats, votes and leadership transfers.
     Heartbeat,
     /// Snapshots.
     Snapshot,
-    /// Batches and pings between origins and the leader.
+    /// The forward stream: a node's batches to the leader, and the leader's pings.
     Forward,
     /// Requests and workers that are forwarded to another group. Each stream is read as slowly as its client reads.
     Clients,
-    /// Everything else: reads, hello, membership.
+    /// All other calls, such as read index requests, hellos and membership changes.
     Control,
 }
 
-/// What became of an attempt to connect.
+/// The result of a connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reachability {
-    /// Something takes connections; it need not answer them.
+    /// The address accepts connections, although the process may not respond to requests.
     Connected,
-    /// The host is alive and says that no process listens.
+    /// The host is up, but no process listens on the port.
     Refused,
-    /// The name has no address, the host is away, or the way to it is cut.
+    /// Any other failure: the name does not resolve, the host is down, or the network is partitioned.
     Unreachable,
 }
 
-/// A connection that signs every request with who sends it and for whom it is meant.
+/// A gRPC channel that adds the IDs of sender and receiver to every request.
 pub type PeerChannel = InterceptedService<Channel, IdentityInterceptor>;
 
-/// The connections of this node to others: one per member and [`Lane`], opened when first used,
-/// opened again (and the name resolved again) by the first request after it broke.
+/// This node's connections to other nodes, one per node and [`ChannelKind`].
+///
+/// A connection is opened on first use. After it breaks, the next request resolves the name again and reconnects.
 #[derive(Clone)]
 pub struct Peers {
     identity: SharedIdentity,
@@ -68,16 +76,16 @@ pub struct Peers {
     channels: Arc<Mutex<HashMap<(NodeId, ChannelKind), CachedChannel>>>,
 }
 
-/// A connection and the address that it goes to.
+/// The address (host:port) for which a channel was created, and the channel.
 type CachedChannel = (String, Channel);
 
 impl Peers {
-    /// No connection yet; they will be TCP.
+    /// Creates an empty pool that connects over plain TCP.
     pub fn new(identity: SharedIdentity) -> Self {
         Self::with_network(identity, Arc::new(TcpNetwork::default()))
     }
 
-    /// No connection yet; they will go over `network`.
+    /// Creates an empty pool that connects over `network`.
     pub fn with_network(identity: SharedIdentity, network: Arc<dyn Network>) -> Self {
         Self {
             identity,
@@ -86,22 +94,24 @@ impl Peers {
         }
     }
 
-    /// How connections to others are protected.
     pub fn tls_status(&self) -> TlsStatus {
         self.network.tls_status()
     }
 
-    /// Who this node is to others.
+    /// The identity that this node sends with its requests.
     pub fn identity(&self) -> &SharedIdentity {
         &self.identity
     }
 
-    /// The connection to `node` at `address` (host:port) for `lane`. `NodeId(0)` asks whoever is
-    /// there; only methods that are exempt from the target check answer it.
+    /// Returns the channel of this kind to `node` at `address` (host:port). A cached channel to another address is
+    /// replaced.
+    ///
+    /// `NodeId(0)` addresses whichever node listens there. Such a channel is not cached, and works only for methods
+    /// that are exempt from the check of the receiver's ID.
     ///
     /// # Errors
     ///
-    /// INVALID_ARGUMENT if `address` is no host:port.
+    /// `INVALID_ARGUMENT` if `address` is malformed.
     pub fn channel(
         &self,
         node: NodeId,
@@ -128,11 +138,7 @@ impl Peers {
         Ok(InterceptedService::new(channel, interceptor))
     }
 
-    /// A client of the member's Raft service.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::channel`].
+    /// Returns a client for the node's `Raft` service. The arguments and errors are those of [`Self::channel`].
     pub fn raft_client(
         &self,
         node: NodeId,
@@ -144,11 +150,7 @@ impl Peers {
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// A client of the node's Peer service.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::channel`].
+    /// Returns a client for the node's `Peer` service. The arguments and errors are those of [`Self::channel`].
     pub fn peer_client(
         &self,
         node: NodeId,
@@ -182,21 +184,20 @@ impl Peers {
         )
     }
 
-    /// Closes the connections to `node` as soon as nothing uses them; whoever comes next may count
-    /// as it.
+    /// Drops the cached channels to `node`, which close once they are unused. Also forgets its boot ID, so that the
+    /// next process with its node ID is accepted.
     pub fn forget(&self, node: NodeId) {
         self.identity.boot_ids().accept(node, BootId::UNKNOWN);
         self.channels.lock().retain(|(id, _), _| *id != node);
     }
 
-    /// Whether a new connection to `address` is refused: the host is alive and says that no process
-    /// listens (design 14). Silence, or a host that is away, is `false`. Takes as long as
-    /// [`Network::connect`].
+    /// Whether the host at `address` is up but refuses connections, which indicates that the process has exited (design
+    /// 14). Returns false for a host that does not respond.
     pub async fn is_connection_refused(&self, address: &str) -> bool {
         self.probe(address).await == Reachability::Refused
     }
 
-    /// What becomes of a new connection to `address`. Takes at most a second.
+    /// Tests whether `address` accepts a new connection. Over TCP this takes at most one second after name resolution.
     pub async fn probe(&self, address: &str) -> Reachability {
         match self.network.probe(address).await {
             Ok(_) => Reachability::Connected,
@@ -206,7 +207,7 @@ impl Peers {
     }
 }
 
-/// Says in every request who sends it and for whom it is meant.
+/// Adds the IDs of sender and receiver to the metadata of every request.
 #[derive(Clone)]
 pub struct IdentityInterceptor {
     identity: SharedIdentity,
@@ -221,11 +222,12 @@ impl Interceptor for IdentityInterceptor {
     }
 }
 
-/// A server whose connections are tuned like those of [`Peers`].
+/// Returns a gRPC server builder with the keepalive and default window settings that [`Peers`] uses.
 pub fn server_builder() -> Server {
     Server::builder()
         .tcp_nodelay(true)
-        // A process that was frozen finds that many requests have been given up meanwhile.
+        // A process that resumes after a pause finds many requests that were canceled meanwhile. The default limit
+        // would close the connection.
         .http2_max_pending_accept_reset_streams(Some(4_096))
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))

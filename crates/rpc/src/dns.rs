@@ -1,28 +1,33 @@
+//! Resolves the host names of peers, and falls back to cached addresses when DNS is slow or fails.
+//!
+//! Every call starts a lookup, or joins the one in progress, so a changed address is noticed. A lookup runs in its own
+//! task and fills the cache even if its callers have timed out.
+
 use std::{collections::HashMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{net::lookup_host, sync::watch, time::timeout};
 
-/// A name whose addresses are known is asked again at each connect, but not waited for longer: a
-/// resolver asks its second server only after seconds (resolv.conf(5)), and a cluster that has lost
-/// its leader can't wait for that.
+/// How long a caller waits for a lookup if the name has cached addresses. A resolver tries its second server only after
+/// several seconds (resolv.conf(5)), which is too long for a cluster that has lost its leader.
 const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long is waited for a name that was never resolved: less than the second that questions
-/// between nodes may take, so that the reason is told. The resolver goes on, and the next connect
-/// finds its answer.
+/// How long a caller waits for a name without cached addresses. It is below the one-second timeout of short peer
+/// requests, so that their error can name DNS as the cause. The lookup continues, and a later connection attempt uses
+/// its result.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Names that are remembered: more than the members of any cluster, old ones included.
+/// At this size the cache is cleared, except for lookups in progress. It exceeds the number of current and former
+/// members of any cluster.
 const ENTRIES_MAX: usize = 1_000;
 
-/// What the system's resolver said.
+/// The addresses of a name, or the resolver's error message.
 type LookupResult = Result<Vec<SocketAddr>, String>;
 
 type Resolver = dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync;
 
-/// Where names lead, as the system's resolver says or last said. Clones are the same.
+/// A resolver that remembers the latest addresses of each name. Clones share the cache.
 #[derive(Clone)]
 pub(crate) struct DnsCache {
     entries: Arc<Mutex<HashMap<String, DnsEntry>>>,
@@ -31,9 +36,9 @@ pub(crate) struct DnsCache {
 
 #[derive(Default)]
 struct DnsEntry {
-    /// The last addresses that were found.
+    /// The result of the latest successful lookup; empty if there was none.
     cached: Vec<SocketAddr>,
-    /// The question under way, which all who want to know share: each occupies a thread until it is answered.
+    /// The lookup in progress. All callers share it, because each lookup blocks a thread until it completes.
     lookup: Option<watch::Receiver<Option<LookupResult>>>,
 }
 
@@ -62,12 +67,12 @@ impl DnsCache {
         }
     }
 
-    /// Where `address` (host:port) leads, at least one: as the resolver says now or, if it is late or fails, as it last
-    /// said.
+    /// Resolves `address` (host:port) to at least one socket address. If the lookup is slow or fails, returns the
+    /// cached addresses.
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::NotFound`] if it never said.
+    /// [`io::ErrorKind::NotFound`] if the lookup is slow or fails and nothing is cached.
     pub(crate) async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(literal) = address.parse() {
             return Ok(vec![literal]);
@@ -91,7 +96,7 @@ impl DnsCache {
         Ok(cached)
     }
 
-    /// Asks the resolver, unless it is at it. What it last said, and where its answer will be.
+    /// Starts a lookup unless one is in progress. Returns the cached addresses and a receiver for the lookup's result.
     fn start_lookup(
         &self,
         address: &str,
@@ -109,7 +114,7 @@ impl DnsCache {
         let cached = entry.cached.clone();
         drop(entries);
         let (cache, address) = (self.clone(), address.to_owned());
-        // Whoever asked may give up before the resolver does.
+        // The lookup has its own task because the caller may time out before it completes.
         tokio::spawn(async move {
             let found = (cache.resolver)(address.clone()).await;
             if let Some(entry) = cache.entries.lock().get_mut(&address) {
@@ -141,7 +146,7 @@ mod tests {
         vec![([10, 0, 0, 1], port).into()]
     }
 
-    /// The first answer comes at once, all later ones never: the first server of the resolver has died.
+    /// The first lookup succeeds and later ones hang, as if the first DNS server had failed.
     #[tokio::test(start_paused = true)]
     async fn a_hung_resolver_falls_back_to_cached_addresses() {
         let lookups = Arc::new(AtomicUsize::new(0));
@@ -173,7 +178,8 @@ mod tests {
         assert_eq!(lookup_count, 2, "callers share the lookup in progress");
     }
 
-    /// Forming takes as long as the resolver needs for its second server, and not for ever.
+    /// If the resolver needs 5 s to fall back to its second server, bootstrap is delayed by that time but still
+    /// succeeds.
     #[tokio::test(start_paused = true)]
     async fn a_lookup_that_outlasts_its_caller_serves_a_later_one() {
         let cache = DnsCache::with_resolver(|_| {

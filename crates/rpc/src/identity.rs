@@ -1,3 +1,10 @@
+//! Identifies the sender and the intended receiver of requests between nodes.
+//!
+//! An address does not identify a node: a replacement, a node of another cluster or a process with a copied data
+//! directory can take it over. None of them may vote or acknowledge entries on the node's behalf. The client therefore
+//! writes its cluster ID, both node IDs and both [`BootId`]s, as far as it knows them, into the gRPC metadata. On the
+//! server, [`IdentityGuard`] checks them before any service sees the request. See design 12.2 and ADR 0010.
+
 use std::{
     fmt,
     sync::{
@@ -18,6 +25,7 @@ use trellis_types::NodeId;
 
 use crate::{BootId, PeerBootIds, boot_id::BootIdError};
 
+// The gRPC metadata keys. They are part of the wire format.
 const CLUSTER_KEY: &str = "trellis-cluster";
 const FROM_KEY: &str = "trellis-from";
 const TO_KEY: &str = "trellis-to";
@@ -25,15 +33,15 @@ const FROM_BOOT_ID_KEY: &str = "trellis-from-start";
 const TO_BOOT_ID_KEY: &str = "trellis-to-start";
 const REMOVED_KEY: &str = "trellis-removed";
 
-/// Names one cluster: drawn at random when it is formed. 0 is no cluster.
+/// A random ID that is generated when a cluster is bootstrapped.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
-    /// Of a node that belongs to no cluster yet.
+    /// The value for a node that is not bound to a cluster yet.
     pub const NONE: Self = Self(0);
 
-    /// Reads what [`Display`](fmt::Display) writes.
+    /// Parses the format that [`Display`](fmt::Display) writes.
     pub fn parse(text: &str) -> Option<Self> {
         (text.len() == 32)
             .then(|| u128::from_str_radix(text, 16).ok().map(Self))
@@ -41,33 +49,30 @@ impl ClusterId {
     }
 }
 
-/// As people see it everywhere else.
+/// Uses the same hexadecimal format as `Display`, so that an ID looks the same in all output.
 impl fmt::Debug for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-/// Thirty-two lower-case hexadecimal digits.
+/// Formats the ID as 32 lowercase hexadecimal digits.
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
 }
 
-/// Who a node is. Every request between nodes says who sends it and for whom it is meant.
-///
-/// Source: design 12.
+/// The IDs that a node sends with its requests to other nodes (design 12).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster; [`ClusterId::NONE`] before the node is bound to one.
+    /// [`ClusterId::NONE`] until the node is bound to a cluster.
     pub cluster: ClusterId,
-    /// The node.
     pub node: NodeId,
 }
 
-/// The identity of this process, which learns its cluster while it runs, and which processes count
-/// as the other nodes.
+/// This process's [`Identity`] and the boot IDs that it accepts from other nodes. Clones share their state, because the
+/// cluster ID can be set after startup.
 #[derive(Clone, Debug)]
 pub struct SharedIdentity {
     identity: Arc<RwLock<Identity>>,
@@ -76,12 +81,12 @@ pub struct SharedIdentity {
 }
 
 impl SharedIdentity {
-    /// Starts as `identity`, and does not say which process of it this is.
+    /// Creates an identity that sends no boot ID.
     pub fn new(identity: Identity) -> Self {
         Self::with_boot_id(identity, BootId::UNKNOWN)
     }
 
-    /// Starts as process `start` of `identity`.
+    /// Creates the identity of the process with this boot ID.
     pub fn with_boot_id(identity: Identity, boot_id: BootId) -> Self {
         Self {
             identity: Arc::new(RwLock::new(identity)),
@@ -90,27 +95,27 @@ impl SharedIdentity {
         }
     }
 
-    /// As of now.
     pub fn get(&self) -> Identity {
         *self.identity.read()
     }
 
-    /// The node has bound itself (fsynced) to `cluster`, or unbound itself.
+    /// Sets the cluster ID after the node has durably bound itself to `cluster`. [`ClusterId::NONE`] unbinds it.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.identity.write().cluster = cluster;
     }
 
-    /// Whether a node of another cluster took this one for a member of its own.
+    /// Whether [`IdentityGuard`] has rejected a request because of its cluster ID. This suggests that another cluster
+    /// has a member at this node's address.
     pub fn saw_foreign_request(&self) -> bool {
         self.saw_foreign_request.load(Ordering::Relaxed)
     }
 
-    /// Which process counts as which node.
     pub fn boot_ids(&self) -> &PeerBootIds {
         &self.boot_ids
     }
 
-    /// Says in `metadata` that this node asks `to`; nobody in particular for `NodeId(0)`.
+    /// Adds the IDs of this node and of the receiver `to` to a request. With `NodeId(0)`, the request names no
+    /// receiver.
     pub(crate) fn write_metadata(
         &self,
         metadata: &mut MetadataMap,
@@ -128,7 +133,7 @@ impl SharedIdentity {
         if to != NodeId::default() {
             insert(TO_KEY, to.to_string())?;
         }
-        // An older node does not look at them.
+        // Older versions ignore the boot IDs.
         let boot_ids = [
             (FROM_BOOT_ID_KEY, self.boot_ids.own()),
             (TO_BOOT_ID_KEY, self.boot_ids.get(to)),
@@ -142,23 +147,23 @@ impl SharedIdentity {
     }
 }
 
-/// Who sent a request; `None` if it does not say.
+/// Returns the ID of the node that sent a request, or `None` if it is missing or malformed.
 pub fn sender_node(metadata: &MetadataMap) -> Option<NodeId> {
     parse_node_id(metadata.get(FROM_KEY)?.to_str().ok()?)
 }
 
-/// The cluster of who sent a request; `None` if it says none.
+/// Returns the cluster ID of a request's sender, or `None` if the sender is unbound or sent no valid ID.
 pub fn sender_cluster(metadata: &MetadataMap) -> Option<ClusterId> {
     let cluster = ClusterId::parse(metadata.get(CLUSTER_KEY)?.to_str().ok()?)?;
     (cluster != ClusterId::NONE).then_some(cluster)
 }
 
-/// The cluster of a node that refused a request because the caller belongs to another one.
+/// If a node rejected a request because of its cluster ID, returns the cluster ID of that node.
 pub fn responder_cluster(status: &Status) -> Option<ClusterId> {
     ClusterId::parse(status.metadata().get(CLUSTER_KEY)?.to_str().ok()?)
 }
 
-/// Whether a request was refused because its sender was removed from the cluster for ever.
+/// Whether a request was rejected because its sender has been permanently removed from the cluster.
 pub fn is_sender_removed(status: &Status) -> bool {
     status.metadata().contains_key(REMOVED_KEY)
 }
@@ -171,13 +176,17 @@ fn parse_node_id(text: &str) -> Option<NodeId> {
 
 type RemovedPredicate = dyn Fn(NodeId) -> bool + Send + Sync;
 
-/// Refuses requests that are not meant for this node, before any service sees them.
+/// A server layer that rejects misdirected requests before any service sees them.
 ///
-/// A wrong or missing cluster is FAILED_PRECONDITION and names both ids; a wrong or missing target
-/// is NOT_FOUND; a sender that was removed is PERMISSION_DENIED ([`is_removed`]); one that is not the
-/// process that counts as its node is FAILED_PRECONDITION, and one that takes this process for another
-/// one ABORTED. Some methods must be heard by a node that the caller does not know yet; they are exempt
-/// by their path.
+/// It checks these conditions in order:
+///
+/// - The sender was removed from the cluster: `PERMISSION_DENIED` (see [`is_sender_removed`]).
+/// - The cluster ID is wrong or missing, or this node is unbound: `FAILED_PRECONDITION`, with both IDs in the message.
+/// - The receiver's node ID is wrong or missing: `NOT_FOUND`.
+/// - Another process is accepted as the sending node: `FAILED_PRECONDITION`.
+/// - The request is addressed to another process of this node: `ABORTED`.
+///
+/// Some methods must work before the caller knows this node. [`Self::new`] exempts them by path.
 #[derive(Clone)]
 pub struct IdentityGuard {
     identity: SharedIdentity,
@@ -187,9 +196,11 @@ pub struct IdentityGuard {
 }
 
 impl IdentityGuard {
-    /// Guards for `identity`. Paths (`/trellis.v1.Peer/Hello`) in `any_target` may come without or
-    /// with another target, those in `any_cluster` also with another cluster: their handlers look
-    /// themselves. `removed` tells whether a node id was removed for ever.
+    /// Creates a guard for the local `identity`.
+    ///
+    /// Methods in `any_target_paths`, such as `/trellis.v1.Peer/Join`, skip the check of the receiver's node ID. Those
+    /// in `any_cluster_paths` also skip the cluster and boot ID checks, so their handlers must validate the caller.
+    /// `removed` returns whether a node has been permanently removed.
     pub fn new(
         identity: SharedIdentity,
         any_target_paths: &'static [&'static str],
@@ -212,7 +223,8 @@ impl IdentityGuard {
             .and_then(ClusterId::parse)
             .unwrap_or(ClusterId::NONE);
         let from = header(FROM_KEY).and_then(parse_node_id);
-        // A cluster that took another one's place has removed all nodes of that, and the other may live.
+        // A cluster that replaced another has removed all nodes of the old one, which may still be running. Their
+        // requests must not be rejected as coming from removed nodes.
         let is_same_or_unbound =
             sender_cluster_id == cluster || sender_cluster_id == ClusterId::NONE;
         if is_same_or_unbound && from.is_some_and(|from| (self.is_removed)(from)) {
@@ -251,7 +263,7 @@ impl IdentityGuard {
         let Some(from) = from.filter(|_| !is_cluster_exempt) else {
             return Ok(());
         };
-        // A request for anybody may have been meant for somebody else.
+        // The receiver's boot ID is meaningful only if the request names this node.
         let expected_boot_id = match to == Some(node) {
             true => header_boot_id(TO_BOOT_ID_KEY),
             false => BootId::UNKNOWN,
@@ -262,7 +274,7 @@ impl IdentityGuard {
             Err(BootIdError::WrongSender) => Err(Status::failed_precondition(format!(
                 "another process is registered as node {from}"
             ))),
-            // The sender is about to hear who this is, and may try again at once.
+            // The sender will soon learn this process's boot ID, and may retry at once.
             Err(BootIdError::WrongReceiver) => Err(Status::aborted(format!(
                 "this is another process of node {node}"
             ))),
@@ -281,7 +293,7 @@ impl<S> Layer<S> for IdentityGuard {
     }
 }
 
-/// A service behind an [`IdentityGuard`].
+/// A service whose requests are checked by an [`IdentityGuard`].
 #[derive(Clone)]
 pub struct GuardedService<S> {
     guard: IdentityGuard,
@@ -329,7 +341,7 @@ mod tests {
         )
     }
 
-    /// The headers that node `from` of `cluster` sends to `to`.
+    /// Returns the headers that node `from` of `cluster` sends to node `to`.
     fn headers_for(cluster: u128, from: u64, to: u64) -> http::HeaderMap {
         let identity = Identity {
             cluster: ClusterId(cluster),
@@ -384,7 +396,7 @@ mod tests {
         assert!(guard().check("/Bind", &headers_for(6, 666, 1)).is_ok());
     }
 
-    /// What process `start` of node 2 sends to node 1, which it takes for process `to`.
+    /// Returns the headers that node 2, with `boot_id`, sends to node 1, whose boot ID it believes to be `to`.
     fn headers_with_boot_ids(boot_id: u64, to: u64) -> http::HeaderMap {
         let identity = Identity {
             node: NodeId(2),

@@ -1,8 +1,11 @@
-//! Layer 2: the peer protocol and disk formats. Messages and services are generated from `proto/` and converted to and
-//! from the types of [`trellis_queue`].
+//! Layer 2: the protobuf formats for peers and disk, and the gRPC connections between nodes.
 //!
-//! This crate has no job or Raft logic and reads no clock or disk. Its formats are protobuf with numbered fields, so
-//! they do not depend on Rust types. See design 2, 5, 12.
+//! [`pb`] is generated from `proto/`, and [`codec`] converts its messages to and from the types of [`trellis_queue`].
+//! [`Peers`] opens connections over a [`Network`], and [`IdentityGuard`] rejects requests that are meant for another
+//! node or cluster.
+//!
+//! This crate has no job or Raft logic. Its formats are protobuf with numbered fields, so they do not depend on Rust
+//! names. See design 2, 5 and 12.
 
 mod boot_id;
 mod channels;
@@ -21,12 +24,12 @@ pub use identity::{
 pub use network::{Incoming, Network, PeerStream, TcpNetwork};
 pub use tls::{TlsNetwork, TlsStatus};
 
-/// Messages, clients and servers as generated from `proto/trellis/*.proto`; the documentation
-/// stands there.
+/// The messages, clients and servers that are generated from `proto/trellis/*.proto`, where they are documented.
 #[allow(missing_docs, unreachable_pub, clippy::all)]
 pub mod pb {
     include!(concat!(env!("OUT_DIR"), "/trellis.v1.rs"));
 }
 
-/// Largest message between nodes, in bytes: one body of the largest kind in one entry, twice over.
+/// The maximum size of a gRPC message between nodes. It is twice the size of the largest job body, which must fit in
+/// one log entry.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;

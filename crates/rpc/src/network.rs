@@ -1,3 +1,5 @@
+//! The byte transport between nodes: the [`Network`] trait and its TCP implementation.
+
 use std::{
     io,
     net::SocketAddr,
@@ -22,38 +24,38 @@ use trellis_types::AllowList;
 
 use crate::{TlsStatus, dns::DnsCache};
 
-/// How long a connection may take to come up, once it is known where to.
+/// The timeout for establishing a TCP connection, not including name resolution.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Connections as they come in.
+/// A stream of accepted connections.
 pub type Incoming = BoxStream<'static, io::Result<PeerStream>>;
 
-/// What carries bytes between nodes: TCP in a cluster, something made up in a simulation.
+/// Opens and accepts connections between nodes. Production uses TCP or TLS, and the simulation has its own
+/// implementation.
 pub trait Network: Send + Sync + 'static {
-    /// A connection to `address` (host:port), its name resolved anew. A host that is alive and
-    /// says that no process listens is [`io::ErrorKind::ConnectionRefused`], a name without an
-    /// address [`io::ErrorKind::NotFound`]; silence is another error, within a second or two.
+    /// Resolves `address` (host:port) and connects to it.
+    ///
+    /// The error is [`io::ErrorKind::ConnectionRefused`] if the host is up but no process listens, and
+    /// [`io::ErrorKind::NotFound`] if the name cannot be resolved. If the host does not respond, the call fails with
+    /// another error within about two seconds.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<PeerStream>>;
 
-    /// What becomes of a connection to `address`, with the same errors, without a word being said over it.
+    /// Tests whether `address` accepts connections, without sending any data. The errors are those of
+    /// [`Self::connect`].
     fn probe(&self, address: &str) -> BoxFuture<'static, io::Result<()>> {
         self.connect(address).map_ok(drop).boxed()
     }
 
-    /// Listens on `address`.
-    ///
-    /// # Errors
-    ///
-    /// The port can't be had.
+    /// Listens on `address`. Fails if the port cannot be bound.
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>>;
 
-    /// How connections are protected.
+    /// Returns the TLS mode and the addresses for which it fell back to plaintext. The default reports that TLS is off.
     fn tls_status(&self) -> TlsStatus {
         TlsStatus::default()
     }
 }
 
-/// The network of the operating system. Clones share what they know of names.
+/// Plain TCP connections. Clones share the DNS cache.
 #[derive(Clone, Debug, Default)]
 pub struct TcpNetwork {
     dns: DnsCache,
@@ -61,7 +63,7 @@ pub struct TcpNetwork {
 }
 
 impl TcpNetwork {
-    /// One that takes connections only from there; others are closed before a byte is read.
+    /// Accepts connections only from the addresses in `allow`. Others are closed before any data is read.
     pub fn with_allow_list(allow: AllowList) -> Self {
         Self {
             dns: DnsCache::default(),
@@ -71,7 +73,7 @@ impl TcpNetwork {
 }
 
 impl TcpNetwork {
-    /// See [`Network::connect`].
+    /// Like [`Network::connect`], but returns the socket.
     pub(crate) async fn connect_tcp(&self, address: &str) -> io::Result<TcpStream> {
         let addresses = self.dns.resolve(address).await?;
         timeout(CONNECT_TIMEOUT, connect_to_any(addresses))
@@ -79,7 +81,7 @@ impl TcpNetwork {
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Connections as they come in, from where they may.
+    /// Binds `address` and returns the connections that the allow list admits.
     pub(crate) async fn listen_tcp(
         &self,
         address: SocketAddr,
@@ -114,9 +116,9 @@ impl Network for TcpNetwork {
     }
 }
 
-/// Whether `stream` comes from an address that may connect.
+/// Whether the allow list includes the remote address of `stream`. Logs the address if it does not.
 fn is_allowed(allow: &AllowList, stream: &TcpStream, refusal_log: &RateLimitedLog) -> bool {
-    // Gone already, if it has none.
+    // A socket without a peer address has already been disconnected.
     let address = stream.peer_addr().map(|address| address.ip());
     let allowed = address.as_ref().is_ok_and(|address| allow.allows(*address));
     if let (Ok(address), false) = (address, allowed) {
@@ -125,8 +127,8 @@ fn is_allowed(allow: &AllowList, stream: &TcpStream, refusal_log: &RateLimitedLo
     allowed
 }
 
-/// Takes the first of a name's addresses that answers. All are tried at once: one that is silent,
-/// as IPv6 often is, must not use up the time of the others.
+/// Tries all addresses at once and returns the first connection. An unresponsive address, which is common with IPv6,
+/// then cannot use up the timeout of the others.
 async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let attempts = addresses
         .into_iter()
@@ -139,11 +141,10 @@ async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
 trait Duplex: AsyncRead + AsyncWrite + Send {}
 impl<S: AsyncRead + AsyncWrite + Send> Duplex for S {}
 
-/// One connection between nodes.
+/// A connection between two nodes, over any transport.
 pub struct PeerStream(Pin<Box<dyn Duplex>>);
 
 impl PeerStream {
-    /// Over any stream of bytes.
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
         Self(Box::pin(stream))
     }
@@ -189,7 +190,7 @@ impl AsyncWrite for PeerStream {
     }
 }
 
-/// Nothing of a connection matters to a service: who sends stands in each request.
+/// Services need no information about the connection, because each request identifies its sender.
 impl Connected for PeerStream {
     type ConnectInfo = ();
 

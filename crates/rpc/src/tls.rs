@@ -1,3 +1,9 @@
+//! Mutual TLS for connections between nodes.
+//!
+//! With `peer_tls = "required"`, all connections use TLS. With `"both"`, which allows a rolling migration, the listener
+//! accepts TLS and plaintext on the same port, and an outgoing connection falls back to plaintext if the handshake
+//! fails.
+
 use std::{collections::BTreeMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture};
@@ -12,38 +18,41 @@ use trellis_tls::{HandshakeError, PeerTls, RateLimitedLog, TlsMode, starts_with_
 
 use crate::{Incoming, Network, PeerStream, TcpNetwork};
 
-/// How long a greeting may take, once there is a connection: on a busy machine both sides wait for a processor.
+/// The timeout for a TLS handshake. It is generous because on busy machines both sides wait for the CPU.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Greetings under way at once: more than all connections that the members of a large cluster have.
+/// The maximum number of concurrent incoming handshakes. It exceeds the number of connections that the members of a
+/// large cluster open to one node.
 const HANDSHAKES_MAX: usize = 64;
 
-/// TLS between nodes, above TCP. Clones are the same.
+/// A [`Network`] that adds TLS to TCP. Clones share their state.
 #[derive(Clone)]
 pub struct TlsNetwork(Arc<Inner>);
 
 struct Inner {
     tcp: TcpNetwork,
     tls: PeerTls,
-    /// Whether there is anything without it.
+    /// Whether plaintext connections are forbidden.
     required: bool,
+    /// See [`TlsStatus::fallback_reasons`].
     fallback_reasons: Mutex<BTreeMap<String, String>>,
     outgoing_log: RateLimitedLog,
-    /// Separate, because the frequent retries of outgoing connections would hide the rarer refusals.
+    /// A separate log, because the frequent retries of outgoing connections would hide the rarer incoming refusals.
     incoming_log: RateLimitedLog,
 }
 
-/// How connections between nodes are protected, as one node finds it.
+/// The state of TLS between this node and its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsStatus {
-    /// Of this node.
+    /// This node's `peer_tls` setting.
     pub mode: TlsMode,
-    /// Why connections to these addresses have no TLS, though whoever is there knows it.
+    /// For each address that is reached in plaintext although it seems to support TLS, why the handshake failed.
     pub fallback_reasons: BTreeMap<String, String>,
 }
 
 impl TlsNetwork {
-    /// With `tls`; unless it is `required`, those who know no TLS, or refuse a certificate, are spoken to without.
+    /// Unless TLS is `required`, plaintext connections are accepted, and an outgoing connection falls back to plaintext
+    /// if its handshake fails.
     pub fn new(tcp: TcpNetwork, tls: PeerTls, required: bool) -> Self {
         Self(Arc::new(Inner {
             tcp,
@@ -71,7 +80,7 @@ impl Network for TlsNetwork {
                     return Ok(PeerStream::new(stream));
                 }
                 Ok(Err(error)) => error,
-                // Whoever says nothing would say nothing without it either.
+                // A peer that does not respond to the handshake would not respond to plaintext either.
                 Err(_) => return Err(io::ErrorKind::TimedOut.into()),
             };
             if this.0.required {
@@ -83,7 +92,8 @@ impl Network for TlsNetwork {
                     format!("cannot establish TLS: {error}"),
                 ));
             }
-            // A member that has none yet is no trouble: its own word says so.
+            // A peer that has not enabled TLS yet is expected, and its own reports show that. Record only the other
+            // failures.
             if !error.peer_is_plaintext {
                 this.0
                     .outgoing_log
@@ -124,7 +134,7 @@ impl Network for TlsNetwork {
                         }
                         None => return,
                     };
-                    // Fails only if it is closed, which nobody does.
+                    // This fails only if the semaphore is closed, which never happens.
                     let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                         return;
                     };
@@ -132,7 +142,7 @@ impl Network for TlsNetwork {
                     tokio::spawn(async move {
                         let stream = timeout(HANDSHAKE_TIMEOUT, this.accept(stream)).await;
                         if let Ok(Some(stream)) = stream {
-                            // The port may be closed meanwhile.
+                            // The listener may have been dropped during the handshake.
                             let _ = sender.send(Ok(stream)).await;
                         }
                         drop(permit);
@@ -157,7 +167,8 @@ impl Network for TlsNetwork {
 }
 
 impl TlsNetwork {
-    /// What becomes of somebody who has connected; `None` if that is nothing.
+    /// Detects whether an incoming connection uses TLS, and if so performs the handshake. Returns `None` if the
+    /// connection is closed or rejected.
     async fn accept(&self, stream: TcpStream) -> Option<PeerStream> {
         let from = stream.peer_addr().ok()?.ip();
         let log_refusal = |reason: &dyn fmt::Display| {
@@ -165,7 +176,7 @@ impl TlsNetwork {
                 .incoming_log
                 .record(&format_args!("{from}: {reason}"))
         };
-        // Gone without a word: somebody looks whether a process listens.
+        // A connection that closes without sending data is not logged, because probes do that.
         match starts_with_tls(&stream).await.ok()?? {
             true => match self.0.tls.accept(stream).await {
                 Ok(stream) => Some(PeerStream::new(stream)),

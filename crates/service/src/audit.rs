@@ -17,9 +17,9 @@ use trellis_types::TubeName;
 
 use crate::{auth::access::Caller, context::Context, routing::link::problem_of};
 
-/// The number of characters to which client-supplied text is cut.
+/// Client-supplied text is truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 1_000;
-/// The number of message IDs that are logged.
+/// At most this many message IDs of a request are logged.
 const IDS_MAX: usize = 20;
 
 /// One line of the audit log. It is written when this is dropped, because a change can take effect even if its client
@@ -27,14 +27,14 @@ const IDS_MAX: usize = 20;
 pub struct AuditEntry<'a> {
     caller: &'a Caller,
     operation: String,
-    /// `None` if there turned out to be nothing to log.
+    /// The result to log, or `None` to write no line. It starts as the code for an unknown outcome.
     result: Option<String>,
     change: Option<String>,
     messages: Option<u64>,
 }
 
 impl<'a> AuditEntry<'a> {
-    /// `operation` must not contain secrets.
+    /// Starts an entry. `operation` is logged, so it must not contain secrets.
     pub fn new(caller: &'a Caller, operation: impl Display) -> Self {
         Self {
             caller,
@@ -50,7 +50,7 @@ impl<'a> AuditEntry<'a> {
         (self.result, self.messages) = (Some(result.to_owned()), messages);
     }
 
-    /// As [`Self::finish`], with the number of affected messages or the reason for the failure.
+    /// Writes the line, with either the number of affected messages or the error's code.
     pub fn finish_with(self, outcome: Result<Option<u64>, &Problem>) {
         match outcome {
             Ok(messages) => self.finish("ok", messages),
@@ -58,7 +58,7 @@ impl<'a> AuditEntry<'a> {
         }
     }
 
-    /// Starts the entry of an API request, if that is an administrative change.
+    /// Starts an entry for an API request. Returns `None` unless the request is an administrative change.
     pub(crate) fn for_request(
         cx: &Context<'a>,
         id: OperationId,
@@ -75,7 +75,7 @@ impl<'a> AuditEntry<'a> {
         if route.access != Access::Admin || is_read {
             return None;
         }
-        // A client may pass a whole token instead of its ID.
+        // A client may pass a whole token instead of its ID, so the secret part is removed from the path.
         let path = cx.raw.path();
         let logged_path = match id {
             OperationId::DeleteToken => path.rsplit_once('_').map_or(path, |(public, _)| public),
@@ -91,13 +91,13 @@ impl<'a> AuditEntry<'a> {
         Some(entry)
     }
 
-    /// Writes the line of an API request.
+    /// Writes the line for an API request, with the result taken from its response.
     pub(crate) fn finish_response(mut self, id: OperationId, response: &RawResponse) {
         let messages = self.messages;
         match problem_of(response) {
-            // Each group is asked for a schedule until one has it.
+            // A request for a schedule is tried in one group after another. Groups without the schedule log nothing.
             Some(problem) if problem.code() == Code::ScheduleNotFound => self.result = None,
-            // A deletion has started, and takes longer than this request.
+            // The error carries a selection if the queue's deletion has started and outlasts this request.
             Some(problem) if problem.selection().is_some() => self.finish("accepted", messages),
             Some(problem) => self.finish_with(Err(&problem)),
             None => self.finish(
@@ -132,8 +132,10 @@ fn one_line(text: &str) -> String {
         .collect()
 }
 
-/// The part of a request that says what is to change, as JSON. Consumers and schedules have secrets, URLs and message
-/// bodies, so only their kind and timing are logged. Unknown fields may be misplaced secrets.
+/// Returns the part of a request body that describes the change, as JSON.
+///
+/// Only known fields are logged. Consumers and schedules also contain secrets, URLs and message bodies, and an unknown
+/// field may be a misplaced secret.
 fn describe_change(id: OperationId, body: &[u8]) -> Option<String> {
     let fields: &[&str] = match id {
         OperationId::PutQueue | OperationId::PatchQueue => {
@@ -159,6 +161,7 @@ fn describe_change(id: OperationId, body: &[u8]) -> Option<String> {
     Some(Value::Object(change).to_string())
 }
 
+/// Returns the number of messages that a response reports as changed or added.
 fn count_changed(id: OperationId, response: &[u8]) -> Option<u64> {
     match id {
         OperationId::ActOnMessages => Some(parse_json::<Progress>(response).ok()?.done),

@@ -1,4 +1,4 @@
-//! Limits on what clients can make a node hold, in proportion to its memory (docs/adr/0018).
+//! Limits on the memory and connections that clients can occupy, in proportion to the node's memory (ADR 0018).
 
 use std::{
     collections::HashMap,
@@ -19,27 +19,30 @@ const MIB: u64 = 1024 * KIB;
 /// The memory that building a typical page of results takes.
 const PAGE_BYTES: usize = 256 * 1024;
 
-/// A request or response up to this size is covered by the allowance of its connection.
+/// A request or response up to this size is not charged to a budget. The limit on connections bounds the total.
 pub const UNBUDGETED_BYTES: usize = 4 * 1024;
 
-/// The limits of one port.
+/// The resource limits of one port.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity {
-    /// The bytes of request bodies that one client may hold, and of responses that one queue may hold.
+    /// One owner's share of a memory budget. The owner of a request body is its client, and that of a response is
+    /// usually its queue.
     pub share_bytes: usize,
-    /// The long polls and subscriptions of one client.
+    /// The maximum number of long polls and subscriptions of one client.
     pub waits: usize,
-    /// The open connections.
+    /// The maximum number of open connections.
     pub connections: usize,
 }
 
 impl Capacity {
-    /// The reads and scans that one client may have in progress. Each builds a page before its size is known.
+    /// The number of reads and scans that one client may have in progress. They are limited by count, because each
+    /// builds its page of results before the size is known.
     pub fn reads(&self) -> usize {
         (self.share_bytes / PAGE_BYTES).max(1)
     }
 
-    /// The limits for a node with this much memory. A request is copied several times on its way into the log.
+    /// Returns the limits for a node with this much memory. The share is small, because a request is copied several
+    /// times on its way into the log.
     pub fn for_memory(bytes: u64) -> Self {
         let scaled = |unit: u64, min: u64, max: u64| {
             usize::try_from((bytes / unit).clamp(min, max)).unwrap_or(usize::MAX)
@@ -61,7 +64,8 @@ impl Default for Capacity {
     }
 }
 
-/// A pool of units of which each owner may hold at most half, so that no single owner can exhaust it.
+/// A pool of units, such as bytes or connections. Each owner may hold at most half of it, its *share*, so that no
+/// single owner can exhaust it.
 #[derive(Debug)]
 pub struct Budget {
     share: u32,
@@ -85,7 +89,7 @@ impl Budget {
         }
     }
 
-    /// Takes units if they are free now. More than a share counts as one share.
+    /// Reserves units if they are free now. A request for more than a share reserves exactly one share.
     pub fn try_reserve(&self, owner: &str, units: usize) -> Option<Permit> {
         let units = self.clamp_to_share(units);
         let owner_permit = self.share_of(owner).try_acquire_many_owned(units).ok()?;
@@ -96,7 +100,8 @@ impl Budget {
     /// As [`Self::try_reserve`], but waits up to `limit`.
     pub async fn reserve(&self, owner: &str, units: usize, limit: Duration) -> Option<Permit> {
         let (units, share) = (self.clamp_to_share(units), self.share_of(owner));
-        // The share comes first, so that an owner's excess never queues ahead of other owners.
+        // Acquire the owner's share first. An owner that exceeds its share then waits there, and does not queue ahead
+        // of other owners for the pool.
         let reserved = async {
             let owner_permit = share.acquire_many_owned(units).await.ok()?;
             let pool_permit = Arc::clone(&self.pool)
@@ -119,7 +124,7 @@ impl Budget {
         }
         if owners.len() == owners.capacity() {
             owners.retain(|_, share| share.strong_count() > 0);
-            // Keeps the cost of this sweep constant per insertion.
+            // Leaving as many free slots as there are live owners keeps the amortized cost of this sweep constant.
             let active = owners.len();
             owners.reserve(active);
         }

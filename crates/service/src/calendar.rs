@@ -4,15 +4,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use trellis_types::Timestamp;
 
-/// Formats cluster time as wall-clock time. The cluster clock is never adjusted, so its offset is added. The offset is
-/// truncated to seconds, so that a timestamp is formatted the same way each time.
+/// Converts cluster time to wall-clock time.
+///
+/// The cluster clock is never adjusted to the wall clock, so the current offset between them is added. The offset is
+/// truncated to whole seconds, so that small differences between readings do not change how a timestamp is formatted.
 #[derive(Clone, Copy, Debug)]
 pub struct Calendar {
     offset_ms: i128,
 }
 
 impl Calendar {
-    /// `now` is the current cluster time.
+    /// Measures the offset from `now`, the current cluster time, to this node's wall clock.
     pub fn at(now: Timestamp) -> Self {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH);
         let wall = wall.map_or(0, |since| i128::try_from(since.as_millis()).unwrap_or(0));
@@ -26,7 +28,7 @@ impl Calendar {
         }
     }
 
-    /// Milliseconds since 1970.
+    /// Converts a cluster timestamp to milliseconds since 1970.
     pub fn unix_ms(self, at: Timestamp) -> u64 {
         u64::try_from(i128::from(at.0) + self.offset_ms).unwrap_or_default()
     }

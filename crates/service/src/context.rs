@@ -1,4 +1,4 @@
-//! The input and output of an operation, apart from its typed request.
+//! The context in which an API operation runs, and the reply that it returns.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Sends the same request to the other groups, unless it came from one of them.
+    /// Sends the same request, without its body, to all other groups. Does nothing for a request that was itself
+    /// forwarded.
     pub(crate) async fn query_each_group<T: DeserializeOwned>(
         &self,
         timeout: Duration,
@@ -33,7 +34,7 @@ impl Context<'_> {
         }
     }
 
-    /// As [`Self::each_other_group`]. Returns the responses, and the groups that did not respond.
+    /// As [`Self::query_each_group`], but returns the responses separately from the groups that failed to respond.
     pub(crate) async fn query_other_groups<T: DeserializeOwned>(
         &self,
         timeout: Duration,
@@ -82,7 +83,8 @@ impl<T: Serialize> Reply<T> {
         }
     }
 
-    /// Names the leases that the response grants.
+    /// Attaches the leases that the response grants, so that a node that forwarded the request can release them if it
+    /// cannot pass the response on.
     pub(crate) fn with_leases(self, leases: NewLeases) -> Self {
         Self {
             leases: Some(leases),

@@ -1,4 +1,4 @@
-//! Idempotency keys. The hashes are replicated state, so their inputs must not change.
+//! Hashes of idempotency keys. They are stored in the replicated state, so the way they are computed must not change.
 
 use trellis_api::{IDEMPOTENCY_KEY, Problem};
 use trellis_queue::{LEVEL_4, managed};
@@ -7,7 +7,8 @@ use trellis_types::limits;
 
 use crate::context::Context;
 
-/// Identifies a request by its caller and `Idempotency-Key`. A retry must have the same `content`.
+/// Identifies a request by its caller and `Idempotency-Key`, within the namespace `kind`. A retry must have the same
+/// `content`. Returns `None` without the header.
 pub(crate) fn request_id(
     cx: &Context<'_>,
     kind: &str,
@@ -34,7 +35,7 @@ pub(crate) fn request_id(
     }))
 }
 
-/// The key, written bare or as the quoted string of RFC 8941 that the header's specification asks for.
+/// Parses the key. It may be bare, or the quoted string of RFC 8941 that the header's specification requires.
 fn parse_key(header: &[u8]) -> Option<Vec<u8>> {
     let bare = || {
         header
@@ -61,8 +62,10 @@ fn unquote(header: &[u8]) -> Option<Vec<u8>> {
     (!key.is_empty()).then_some(key)
 }
 
-/// As [`request_id`], for routes on which earlier releases ignored the key. Their clients may send any key, or the same
-/// key with different requests, so nothing is refused: only an identical request to the same resource is a retry.
+/// As [`request_id`], for routes on which earlier releases ignored the key.
+///
+/// Existing clients may send an invalid key, or reuse a key for different requests, so nothing is refused. A request
+/// counts as a retry only if its key, resource and body are all the same.
 pub(crate) fn lenient_request_id(
     cx: &Context<'_>,
     kind: &str,
@@ -74,7 +77,7 @@ pub(crate) fn lenient_request_id(
         .get(IDEMPOTENCY_KEY)
         .filter(|key| !key.is_empty())?;
     let identity = [key.as_bytes(), resource.as_bytes(), &raw.body].join(&0);
-    // An older node would not recognize the retry of a request with a scoped key.
+    // The key is scoped to its caller only from feature level 4, because an older node would not recognize the retry.
     let caller = cx.caller.identity().filter(|_| cx.local.at_level(LEVEL_4));
     Some(managed::IdempotencyKey {
         hash: hash(kind, &identity),

@@ -33,10 +33,11 @@ use crate::{
     overload::Overload,
 };
 
-/// How long a response waits for memory before its request is refused.
+/// How long a request waits for response memory, or for its turn to read the message history, before it is refused.
 const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
-/// The number of requests that read history at once. Each blocks a thread and competes with jobs for the disk.
+/// The maximum number of concurrent reads of the message history. Each blocks a thread and competes with jobs for the
+/// disk.
 const HISTORY_READS_MAX: usize = 4;
 
 /// The queues of this group, without authorization or routing. Clones share one response budget.
@@ -46,7 +47,8 @@ pub struct LocalQueues(Arc<Shared>);
 struct Shared {
     node: Arc<OnceLock<Node>>,
     push: Arc<OnceLock<Push>>,
-    /// The highest feature level observed. The level never decreases.
+    /// The highest feature level that a command has required and the cluster has reached. The cluster's level never
+    /// decreases, so this can be cached.
     level: AtomicU32,
     capacity: Capacity,
     responses: Budget,
@@ -54,7 +56,7 @@ struct Shared {
     connections: Budget,
     history_reads: Arc<Semaphore>,
     price_per_million: Option<f64>,
-    /// When the latest shared catch-up began.
+    /// When the latest successful [`LocalQueues::catch_up_shared`] started its round trip.
     last_catch_up: Mutex<Option<Instant>>,
 }
 
@@ -68,7 +70,7 @@ pub struct StateView<'a> {
 }
 
 impl StateView<'_> {
-    /// A handle that keeps the body readable after the message is deleted.
+    /// Returns a handle that keeps the message's body readable even if the message is deleted.
     pub(crate) fn body(&self, message: &MessageView) -> PinnedBody {
         self.data_plane
             .pin_body(message.job, message.body_bytes)
@@ -92,7 +94,7 @@ impl LocalQueues {
             capacity,
             responses: Budget::new(capacity.share_bytes),
             waits: Budget::new(capacity.waits),
-            // One token often serves all workers, so a client may use most of them.
+            // A client's share is 7/8 of the connections, because all workers often use the same token.
             connections: Budget::new(capacity.connections - capacity.connections / 8),
             history_reads: Arc::new(Semaphore::new(HISTORY_READS_MAX)),
             last_catch_up: Mutex::default(),
@@ -103,13 +105,13 @@ impl LocalQueues {
         self.0.price_per_million
     }
 
-    /// The node, once it has started.
+    /// Returns the node, or an error if it has not started.
     pub fn node(&self) -> Result<&Node, Problem> {
         let starting = || Problem::new(Code::NotServing, "the node is starting or quarantined");
         self.0.node.get().ok_or_else(starting)
     }
 
-    /// This group and the routing table; `None` if there is only one group.
+    /// Returns this node's group and the routing table, or `None` if there is only one group.
     pub(crate) fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
         self.0.node.get()?.cluster().routing()
     }
@@ -124,14 +126,14 @@ impl LocalQueues {
         self.0.push.get().ok_or_else(starting)
     }
 
-    /// Executes one command.
+    /// Submits one command to this group's log, and returns its reply.
     pub async fn execute<C: ManagedCommand>(&self, command: C) -> Result<C::Reply, Problem> {
         let (node, command) = (self.node()?, command.into_command());
         self.require_level(node, &command).await?;
         C::result(node.data_plane().submit(command).await).map_err(command_problem)
     }
 
-    /// Opens a session for `pull`. The messages that it holds return when it is dropped.
+    /// Opens a session on which `pull` can run. Dropping the session returns its reserved messages to their queues.
     pub async fn open_worker(&self, pull: &PullCommand) -> Result<Worker, Problem> {
         let node = self.node()?;
         self.require_level(node, &pull.clone().into_command())
@@ -141,7 +143,7 @@ impl LocalQueues {
             .map_err(|refused| command_problem(SubmitError::from(refused)))
     }
 
-    /// Whether this node is in contact with a majority of its group.
+    /// Whether this node is serving clients. It stops some time after it loses contact with a majority of its group.
     pub(crate) fn is_serving(&self) -> bool {
         let is_open =
             |node: &Node| matches!(*node.serving_state().borrow(), ServingState::Open { .. });
@@ -188,7 +190,8 @@ impl LocalQueues {
             .map_err(command_problem)
     }
 
-    /// Replaces or removes a document that has this version; 0 means that it must not exist.
+    /// Replaces a document, or removes it if `value` is `None`, provided that it still has `version`. Version 0 means
+    /// that the document must not exist.
     pub async fn replace_document(
         &self,
         kind: DocumentKind,
@@ -214,7 +217,8 @@ impl LocalQueues {
         self.read_after(self.catch_up().await?, read).await
     }
 
-    /// As [`Self::read_linearizable`], for further reads of a request that has caught up at the time `at`.
+    /// Reads the state without catching up again. `at` is the cluster time that the request's earlier
+    /// [`Self::catch_up`] returned.
     pub(crate) async fn read_after<R: Send + 'static>(
         &self,
         at: Timestamp,
@@ -237,7 +241,8 @@ impl LocalQueues {
         result.ok_or_else(|| Problem::new(Code::NotServing, "the node is starting"))
     }
 
-    /// As [`Self::read_linearizable`]. Then `read`, which may block, gets the result and the history up to that state.
+    /// Runs `read_state` as a linearizable read, then passes its result to `read`, together with the message history up
+    /// to that state. `read` runs on a thread that may block.
     pub(crate) async fn read_history<S: Send + 'static, R: Send + 'static>(
         &self,
         read_state: impl FnOnce(&StateView<'_>) -> S + Send + 'static,
@@ -272,7 +277,8 @@ impl LocalQueues {
         })
     }
 
-    /// As [`Self::catch_up`], but concurrent callers share one round trip. Unauthenticated requests can cause this.
+    /// As [`Self::catch_up`], but concurrent callers share one round trip. This bounds the load from unauthenticated
+    /// requests, whose token lookups end up here.
     pub(crate) async fn catch_up_shared(&self) -> Result<(), Problem> {
         let requested = Instant::now();
         let mut last = self.0.last_catch_up.lock().await;
@@ -285,7 +291,7 @@ impl LocalQueues {
         Ok(())
     }
 
-    /// Reads this node's state, which may be stale. `read` must be quick.
+    /// Reads this node's state, which may be stale. `read` must be quick, because it blocks `apply`.
     pub fn read_local<R>(&self, read: impl FnOnce(&StateView<'_>) -> R) -> Result<R, Problem> {
         let data_plane = self.node()?.data_plane();
         let clock = data_plane.cluster_time().unwrap_or_default();
@@ -308,7 +314,7 @@ impl LocalQueues {
         Some(view.ready + view.delayed + view.reserved + view.buried)
     }
 
-    /// Whether the cluster has reached feature level 3. Never raises it.
+    /// Whether this node has applied feature level 3 or higher. This check does not raise the level.
     pub fn at_level_3(&self) -> bool {
         self.at_level(trellis_queue::LEVEL_3)
     }
@@ -318,8 +324,8 @@ impl LocalQueues {
             .unwrap_or(false)
     }
 
-    /// Refuses `feature` below level 3. Raising the level ends the possibility of a rollback, so no request does that as a
-    /// side effect.
+    /// Returns an error that names `feature` if the cluster is below feature level 3. It does not raise the level,
+    /// because that would rule out a rollback as a side effect of a request.
     pub async fn require_level_3(&self, feature: &str) -> Result<(), Problem> {
         if !self.at_level_3() {
             self.catch_up_shared().await?;
@@ -338,7 +344,8 @@ impl LocalQueues {
         Err(Problem::new(Code::UpgradeUnfinished, detail))
     }
 
-    /// See [`Core::report_queue_incident`].
+    /// Reports that this node may have kept a message of `queue` from its worker, or a worker from settling one. From
+    /// feature level 3, the affected deliveries then do not count as failures when they time out (ADR 0015).
     pub(crate) fn report_incident(&self, queue: &TubeName) {
         if let Ok(node) = self.node() {
             node.data_plane().report_queue_incident(queue);
@@ -354,8 +361,8 @@ impl LocalQueues {
         permit.ok_or_else(|| Overload::Responses.refuse(&format_args!("queue {queue}")))
     }
 
-    /// As [`Self::reserve_memory`], for messages that are being delivered. Their time runs meanwhile, so a wait is an
-    /// incident.
+    /// As [`Self::reserve_memory`], for messages that are being delivered. Their processing timeout keeps running
+    /// during a wait, so a wait is reported as an incident (ADR 0015).
     pub async fn reserve_delivery_memory(
         &self,
         queue: &TubeName,
@@ -375,12 +382,13 @@ impl LocalQueues {
         }
     }
 
-    /// The size of the bodies in one pull. Several must fit a queue's share of the response budget.
+    /// The limit on the total size of the bodies in one pull. Several pulls must fit into a queue's share of the
+    /// response budget.
     pub fn pulled_bytes_max(&self) -> u64 {
         limits::PULLED_BYTES_MAX.min(self.0.capacity.share_bytes as u64 / 4)
     }
 
-    /// Reserves one long poll or subscription.
+    /// Counts one long poll or subscription against the caller's limit.
     pub fn reserve_wait(&self, caller: &Caller) -> Result<Permit, Problem> {
         if !caller.may_wait() {
             return Err(Overload::Connections.refuse(&caller.address()));
@@ -396,8 +404,10 @@ impl LocalQueues {
             .ok_or_else(|| Overload::Connections.refuse(&caller.address()))
     }
 
-    /// Raises the feature level for commands that can be the first to need it. Below that level no queue exists, so other
-    /// commands fail.
+    /// Ensures that the cluster is at the feature level that `command` requires.
+    ///
+    /// The level is raised for commands that can be the first to need it, such as creating a queue. Any other command
+    /// fails as if its queue did not exist, because there are no managed queues below feature level 2.
     async fn require_level(&self, node: &Node, command: &Command) -> Result<(), Problem> {
         let level = command.level();
         let is_reached = || node.data_plane().with_machine(Machine::feature_level) >= Some(level);

@@ -16,10 +16,11 @@ static COUNTS: [AtomicU64; Overload::ALL.len()] =
 static LOG: LazyLock<RateLimitedLog> =
     LazyLock::new(|| RateLimitedLog::new("refused requests because of overload"));
 
-/// How the detail of a refusal begins. Its code is shared with other causes, because released clients retry on it.
+/// The prefix that identifies an overload error. It has no code of its own, because released clients already retry on
+/// `not_serving`.
 const OVERLOADED: &str = "this node is overloaded";
 
-/// The capacity that was exhausted.
+/// The resource whose limit caused a request to be refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overload {
     /// The connections of a port.
@@ -64,12 +65,12 @@ impl Overload {
         COUNTS[self as usize].load(Ordering::Relaxed)
     }
 
-    /// Whether [`Self::refuse`] has produced this problem.
+    /// Whether `problem` was created by [`Self::refuse`].
     pub(crate) fn is_overload(problem: &Problem) -> bool {
         problem.code() == Code::NotServing && problem.detail().starts_with(OVERLOADED)
     }
 
-    /// Records a refusal. The code tells clients of all releases to retry, on any node.
+    /// Counts and logs a refusal, and returns its error. The code makes clients of all releases retry, on any node.
     pub fn refuse(self, owner: &dyn fmt::Display) -> Problem {
         let reason = match self {
             Self::Connections => "too many open connections",

@@ -51,7 +51,7 @@ impl QueueService {
         }
     }
 
-    /// The queues of this group, without authorization.
+    /// Returns access to the queues of this node's group, without authorization.
     pub fn local(&self) -> &LocalQueues {
         &self.local
     }
@@ -75,8 +75,8 @@ impl QueueService {
         }
     }
 
-    /// As [`Self::call_raw`], for a client whose token may be revoked while its request arrives or waits. `raw` has the
-    /// headers from which `authenticator` identified the caller.
+    /// As [`Self::call_raw`], but verifies the caller's token again if it may have been revoked while the body arrived
+    /// or a pull waited. `raw` must have the headers from which `authenticator` identified the caller.
     pub async fn call_client(
         &self,
         authenticator: &Authenticator,
@@ -127,7 +127,7 @@ impl QueueService {
             let PulledMessages {
                 messages, replayed, ..
             } = pulled;
-            // An earlier response may have delivered replayed leases.
+            // Replayed leases are not released, because an earlier response may have delivered them to the worker.
             let leases = messages
                 .into_iter()
                 .filter_map(|message| message.lease_id)
@@ -137,7 +137,8 @@ impl QueueService {
         problem.into()
     }
 
-    /// Returns leases that no client will receive, in whichever group owns the queue.
+    /// Releases leases that no client will receive, in whichever group owns the queue. If that fails, it reports an
+    /// incident so that their expiry does not count as a failure.
     pub async fn release(&self, queue: TubeName, leases: Vec<Lease>) {
         if leases.is_empty() {
             return;
@@ -148,7 +149,8 @@ impl QueueService {
         }
     }
 
-    /// Handles a request. Only the group that executes it parses it. Dropping the future cancels a waiting pull.
+    /// Authorizes a request and executes it in the responsible group. Its body is forwarded unchanged. Dropping the
+    /// future cancels a waiting pull.
     pub async fn call_raw(&self, caller: &Caller, raw: &RawRequest) -> RawResponse {
         let Some((id, route, params)) = routes::find(raw) else {
             return Problem::no_route(raw.path()).into();
@@ -197,7 +199,8 @@ impl QueueService {
         }
     }
 
-    /// `None` if the ID is invalid or no current group has assigned it.
+    /// Returns the group that assigned the message ID in the path, or `None` if the ID is invalid or that group is not
+    /// in the cluster.
     fn group_of_message(&self, call: &AuthorizedRequest<'_>) -> Option<GroupId> {
         let group = parse_id("id", &call.params.get("id").ok()?).ok()?.group();
         let (_, table) = self.local.routing()?;

@@ -5,7 +5,7 @@ use trellis_types::limits;
 
 pub(crate) const TARGET_HEADER: HeaderName = HeaderName::from_static("x-amz-target");
 const TARGET_PREFIX: &str = "AmazonSQS.";
-/// JSON escapes can triple the size of a message.
+/// The size limit of a send request. It is generous because JSON escapes can triple the size of a message.
 const SEND_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 macro_rules! actions {
@@ -48,7 +48,7 @@ impl Action {
         )
     }
 
-    /// The size limit of its request.
+    /// The size limit of this action's request body.
     pub fn request_bytes_max(self) -> usize {
         match self {
             Self::SendMessage | Self::SendMessageBatch => SEND_REQUEST_BYTES_MAX,
@@ -56,7 +56,7 @@ impl Action {
         }
     }
 
-    /// Whether it scans the state or builds a large result, and so counts against the budget for reads.
+    /// Whether the action scans the state or builds a large result, and so counts against the budget for reads.
     pub fn is_read(self) -> bool {
         matches!(
             self,
@@ -75,7 +75,8 @@ pub fn is_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     let is_queue_path = path.get(13) == Some(&b'/') && path[1..13].iter().all(u8::is_ascii_digit);
     let has_sqs_query = || {
         let mut parameters = uri.query().unwrap_or_default().split('&');
-        // A presigned URL of the JSON protocol names no action, and must not get the dashboard.
+        // A presigned URL of the JSON protocol has no `Action`. It must still get an SQS error, and not the dashboard
+        // page.
         parameters.any(|parameter| {
             parameter.starts_with("Action=") || parameter.starts_with("X-Amz-Algorithm=")
         })

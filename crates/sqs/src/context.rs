@@ -1,4 +1,4 @@
-//! What an action knows besides its parameters.
+//! The context in which an SQS action runs: the caller, its permissions and the endpoint.
 
 use std::fmt::Display;
 
@@ -9,7 +9,8 @@ use trellis_types::TubeName;
 
 use crate::{action::Action, endpoint::Endpoint, error::Result, json::Empty};
 
-/// Starts the path of a request between groups. Clients cannot reach it.
+/// The path prefix of an SQS request that is forwarded between groups. It is served only to other groups, not to
+/// clients.
 pub(crate) const FORWARDED_PREFIX: &str = "/sqs/";
 
 /// An authenticated request.
@@ -22,7 +23,7 @@ pub(crate) struct Context<'a> {
     pub(crate) trace: Option<String>,
 }
 
-/// The query of a request between groups.
+/// The query string of a request that is forwarded between groups.
 #[derive(Serialize, Deserialize)]
 struct ForwardedQuery {
     #[serde(flatten)]
@@ -31,7 +32,7 @@ struct ForwardedQuery {
 }
 
 impl<'a> Context<'a> {
-    /// The request without its body, as another group receives it.
+    /// Builds the request for another group, without its body.
     pub(crate) fn to_forwarded(&self) -> RawRequest {
         let query = ForwardedQuery {
             endpoint: self.endpoint.clone(),
@@ -66,7 +67,8 @@ impl<'a> Context<'a> {
             .check(Permission::Queue(access, queue.as_str()))?)
     }
 
-    /// Any permission on a queue allows looking it up, because frameworks do that before they send or receive.
+    /// Whether the caller has any permission on the queue. That suffices to look it up, because frameworks do so before
+    /// they send or receive.
     pub(crate) fn may_look_up(&self, queue: &TubeName) -> bool {
         let mut kinds = [Access::Read, Access::Produce, Access::Consume].into_iter();
         kinds.any(|access| self.caller.may(Permission::Queue(access, queue.as_str())))
@@ -79,7 +81,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// The queue of a URL, if the caller has this permission on it.
+    /// Parses a queue URL and checks the caller's permission on that queue. For `Read`, any permission suffices.
     pub(crate) fn queue_name(&self, url: &str, access: Access) -> Result<TubeName> {
         let name = self.endpoint.parse_url(url)?;
         match access {
@@ -89,7 +91,8 @@ impl<'a> Context<'a> {
         Ok(name)
     }
 
-    /// Makes an administrative change and logs it. `change` returns the number of affected messages, if it has any.
+    /// Makes an administrative change and writes it to the audit log. `change` returns the number of affected messages,
+    /// if applicable.
     pub(crate) async fn audit(
         &self,
         subject: impl Display,

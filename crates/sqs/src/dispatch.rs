@@ -16,7 +16,8 @@ use crate::{
     moves, queues, response,
 };
 
-/// Executes a request in the group that owns its queue. The response may be a `Problem`.
+/// Executes a request in the group that owns its queue. An error in the response may still be an untranslated
+/// `Problem`.
 pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
     let Some(queue) = cx.local.has_groups().then(|| queue_of(cx, body)).flatten() else {
         return execute(cx, body).await;
@@ -43,7 +44,8 @@ pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
     Box::pin(forwarding.at_owner(&queue, || execute(cx, body))).await
 }
 
-/// `None` if the action has no queue or the request is invalid. Executing it in this group then reports the error.
+/// Returns the queue that a request names, or `None` if the action has no queue or the request is invalid. Such a
+/// request is executed in this group, which reports any error.
 pub(crate) fn queue_of(cx: &Context<'_>, body: &[u8]) -> Option<TubeName> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
@@ -67,7 +69,7 @@ pub(crate) fn queue_of(cx: &Context<'_>, body: &[u8]) -> Option<TubeName> {
     }
 }
 
-/// Executes a request in this group. The response may be a `Problem`.
+/// Executes a request in this group. An error in the response may still be an untranslated `Problem`.
 pub(crate) async fn execute(cx: &Context<'_>, body: &[u8]) -> RawResponse {
     start(cx, body)
         .await
@@ -78,7 +80,7 @@ fn start<'a>(cx: &'a Context<'a>, body: &'a [u8]) -> BoxFuture<'a, Result<RawRes
     macro_rules! dispatch {
         ($($action:ident => $function:path,)+) => {
             match cx.action {
-                // It attaches a memory permit to its response.
+                // This action encodes its own response, because it attaches a memory permit.
                 Action::ReceiveMessage => Box::pin(async move { receive::receive(cx, json::parse(body)?).await }),
                 $(Action::$action => Box::pin(async move { Ok(response::encode(&$function(cx, json::parse(body)?).await?)) }),)+
             }

@@ -7,15 +7,16 @@ use trellis_types::TubeName;
 
 use crate::error::{Kind, Result, invalid};
 
-/// Queues that were not created over SQS can have characters such as `/` in their names.
+/// The characters that are percent-encoded in a queue URL. Queues that were not created over SQS can have characters
+/// such as `/` in their names.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-/// ARNs are stored as the client spelled them.
+/// The length limit of an ARN. It is needed because ARNs are stored as the client spelled them.
 const ARN_BYTES_MAX: usize = 1_024;
 
-/// How queues are named to SQS clients.
+/// The settings from which queue URLs and ARNs are built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SqsSettings {
-    /// The start of queue URLs; `None` uses the host of each request.
+    /// The base of queue URLs. If it is `None`, the scheme and host of each request are used.
     pub url: Option<String>,
     /// The region in ARNs.
     pub region: String,
@@ -33,7 +34,7 @@ impl Default for SqsSettings {
     }
 }
 
-/// How queues are named to the client of one request. It is forwarded between groups.
+/// The base URL, region and account that apply to one request. They are forwarded with it to other groups.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Endpoint {
     pub(crate) base: String,
@@ -55,14 +56,14 @@ impl Endpoint {
         format!("arn:aws:sqs:{}:{}:{queue}", self.region, self.account)
     }
 
-    /// Accepts a URL on any host, or a bare name.
+    /// Extracts the queue from a URL on any host, or from a bare name.
     pub(crate) fn parse_url(&self, url: &str) -> Result<TubeName> {
         let mut segments = url.trim_end_matches('/').rsplit('/');
         let name = percent_decode_str(segments.next().unwrap_or_default()).decode_utf8_lossy();
         self.queue(segments.next(), &name)
     }
 
-    /// Accepts any partition and region.
+    /// Extracts the queue from an ARN with any partition and region.
     pub(crate) fn parse_arn(&self, arn: &str) -> Result<TubeName> {
         match arn.splitn(6, ':').collect::<Vec<_>>()[..] {
             ["arn", _, "sqs", _, account, name] if arn.len() <= ARN_BYTES_MAX => {
@@ -72,7 +73,8 @@ impl Endpoint {
         }
     }
 
-    /// The queues of another account do not exist, so that those of two accounts never merge unnoticed.
+    /// Parses a queue name. A queue of another account is reported as missing, so that same-named queues of two
+    /// accounts are not merged unnoticed.
     pub(crate) fn queue(&self, account: Option<&str>, name: &str) -> Result<TubeName> {
         if let Some(other) = account.filter(|account| *account != self.account) {
             let message = format!(

@@ -7,7 +7,7 @@ use trellis_service::PermissionError;
 
 use crate::response::encode;
 
-/// Messages quote the client's input, which may be large.
+/// Error messages are truncated to this length, because they quote the client's input, which may be large.
 const MESSAGE_BYTES_MAX: usize = 1_000;
 const CODE_HEADER: HeaderName = HeaderName::from_static("x-amzn-query-error");
 
@@ -17,7 +17,8 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug)]
 pub(crate) enum Error {
     Sqs(Kind, String),
-    /// It is translated last, because routing between groups depends on its code.
+    /// An error of the service layer. It is translated to an SQS error only at the end, because routing between groups
+    /// depends on its code.
     Service(Problem),
 }
 
@@ -26,12 +27,13 @@ macro_rules! kinds {
     (@code $name:ident legacy) => { concat!("AWS.SimpleQueueService.", stringify!($name)) };
     (@code $name:ident $code:literal) => { $code };
     ($($name:ident $status:literal $(= $code:tt)?,)+) => {
-        /// The variants are named after the `__type` of the error.
+        /// The type of an SQS error. Each variant has the name that appears in the response's `__type`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Kind { $($name),+ }
 
         impl Kind {
-            /// The type, the HTTP status, and the code of the Query protocol, which older SDK code compares.
+            /// Returns the type, the HTTP status, and the error code of the Query protocol, which code written for
+            /// older SDKs compares.
             fn parts(self) -> (&'static str, u16, &'static str) {
                 match self { $(Self::$name => (stringify!($name), $status, kinds!(@code $name $($code)?))),+ }
             }
@@ -119,7 +121,7 @@ impl Error {
     pub(crate) fn into_parts(self) -> (Kind, String) {
         let (kind, mut message) = match self {
             Self::Sqs(kind, message) => (kind, message),
-            // The service's advice names a header that SQS clients cannot send.
+            // The service's own message recommends `Idempotency-Key`, which SQS clients cannot send.
             Self::Service(problem) if problem.code() == Code::OutcomeUnknown => (
                 Kind::InternalFailure,
                 "the request may have taken effect: retry it".to_owned(),
@@ -130,7 +132,7 @@ impl Error {
         (kind, message)
     }
 
-    /// The error as the audit log names it.
+    /// The error code, as it appears in logs.
     pub(crate) fn code(&self) -> &'static str {
         match self {
             Self::Sqs(kind, _) => kind.code(),
@@ -138,7 +140,7 @@ impl Error {
         }
     }
 
-    /// The response for the client.
+    /// Builds the response for the client.
     pub(crate) fn render(self) -> RawResponse {
         let (kind, message) = self.into_parts();
         let (name, status, code) = kind.parts();
@@ -157,7 +159,8 @@ impl Error {
         response
     }
 
-    /// The response for the node that received the request.
+    /// Builds the response for the node that received the request. A service error remains a `Problem`, which that node
+    /// translates.
     pub(crate) fn into_internal_response(self) -> RawResponse {
         match self {
             Self::Service(problem) => problem.into(),
@@ -193,7 +196,8 @@ pub(crate) fn query_protocol_refusal() -> RawResponse {
 
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
-        // It is not the request's own queue that is missing.
+        // A missing dead-letter queue is an invalid parameter. `QueueDoesNotExist` would refer to the request's own
+        // queue.
         match (problem.code(), problem.field()) {
             (Code::QueueNotFound, Some("dead_letter_queue")) => invalid(problem.reason()),
             _ => Self::Service(problem),

@@ -28,18 +28,18 @@ pub struct Frontend {
     settings: SqsSettings,
 }
 
-/// A request whose body may be read.
+/// A request that has passed the checks of its headers, so its body may be read.
 pub struct AdmittedRequest {
-    /// The client. Its signature is not verified yet.
+    /// The client. The request's signature has not been verified yet.
     pub caller: Caller,
-    /// What it requests.
+    /// The requested action.
     pub action: Action,
     /// The secret and the time of the signature; `None` if the port trusts the client.
     signing: Option<(String, SystemTime)>,
 }
 
 impl Frontend {
-    /// Serves the queues of all groups.
+    /// Creates a frontend that serves the queues of all groups.
     pub fn new(service: QueueService, authenticator: Authenticator, settings: SqsSettings) -> Self {
         Self {
             service,
@@ -48,7 +48,7 @@ impl Frontend {
         }
     }
 
-    /// Checks everything that does not depend on the body. An error is a response for [`Self::finish`].
+    /// Checks everything that does not depend on the body. The caller must pass an error response to [`Self::finish`].
     pub async fn admit(
         &self,
         address: SocketAddr,
@@ -112,7 +112,8 @@ impl Frontend {
         })
     }
 
-    /// Executes a request, and returns a response for [`Self::finish`]. Dropping the future cancels a long poll.
+    /// Verifies the signature and executes the request. The caller must pass the response to [`Self::finish`]. Dropping
+    /// the future cancels a long poll.
     pub async fn call(
         &self,
         admitted: &AdmittedRequest,
@@ -158,7 +159,8 @@ impl Frontend {
         if cx.action != Action::ReceiveMessage {
             return Ok(dispatch::route(&cx, body).await);
         }
-        // Whether it waits depends on its queue, which may be in another group.
+        // Reserve the connection for every receive. Whether it waits may depend on the settings of its queue, which may
+        // be in another group.
         let _connection = caller
             .may_wait()
             .then(|| cx.local.reserve_connection(caller))
@@ -176,7 +178,8 @@ impl Frontend {
             response = dispatch::route(&cx, body) => response,
             error = revoked, if caller.has_token() => return Err(error),
         };
-        // A message may arrive between two checks.
+        // The key may have been revoked since the last periodic check. The new leases are then released instead of
+        // delivered.
         if caller.is_stale()
             && let Err(error) = check_key().await
         {
@@ -203,13 +206,14 @@ impl Frontend {
         }
     }
 
-    /// Some SDKs connect to the queue URL, so it must lead through the client's load balancer.
+    /// Determines the endpoint for queue URLs. Some SDKs connect to the queue URL, so it must lead through the client's
+    /// load balancer.
     fn endpoint(&self, headers: &HeaderMap, is_tls: bool) -> Endpoint {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let base = self.settings.url.clone().unwrap_or_else(|| {
             let is_secure =
                 text("x-forwarded-proto").map_or(is_tls, |scheme| scheme.starts_with("https"));
-            // A list repeats the host for each queue.
+            // Limit the length of the host, because a list of queues repeats it in every URL.
             let host = text("host")
                 .filter(|host| host.len() <= 260)
                 .unwrap_or("localhost");
@@ -249,7 +253,7 @@ fn translate(action: Option<Action>, problem: Problem) -> Error {
     };
 
     let kind = match (problem.code(), action) {
-        // Its name is being assigned to another group.
+        // `CreateQueue` gets this error while the queue's name is being reassigned to another group.
         (Code::QueueNotFound, Some(CreateQueue)) => Kind::ServiceUnavailable,
         (
             Code::QueueNotFound,

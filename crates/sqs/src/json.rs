@@ -6,7 +6,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::{Kind, Result, invalid, missing};
 
-/// Far more than a valid request has. Each value takes many times its encoded size in memory.
+/// The maximum number of JSON values in a request, far more than a valid one has. Each parsed value takes many times
+/// its encoded size in memory.
 const VALUES_MAX: usize = 2_000;
 
 /// The response of an action that returns nothing.
@@ -45,7 +46,7 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     })
 }
 
-/// Counts the commas and opening brackets outside of strings.
+/// Estimates the number of JSON values, by counting the commas and opening brackets outside of strings.
 fn count_values(json: &[u8]) -> usize {
     let (mut count, mut in_string, mut bytes) = (0, false, json.iter());
     while let Some(byte) = bytes.next() {

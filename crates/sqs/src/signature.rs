@@ -17,7 +17,8 @@ use crate::{
 };
 
 const DATE_HEADER: &str = "x-amz-date";
-/// As on AWS. Only TLS prevents a replay within this time.
+/// The largest accepted difference between a signature's time and the clock, as on AWS. Only TLS prevents a replay
+/// within this time.
 const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The `Authorization` header of a request.
@@ -58,7 +59,7 @@ impl<'a> Authorization<'a> {
         })
     }
 
-    /// Checks what does not depend on the body, and returns the time of the signature.
+    /// Checks the parts that do not depend on the body, and returns the time of the signature.
     pub(crate) fn check_head(&self, headers: &HeaderMap, now: SystemTime) -> Result<SystemTime> {
         for name in ["host", DATE_HEADER, TARGET_HEADER.as_str()] {
             if !self.signs(name) {
@@ -85,7 +86,7 @@ impl<'a> Authorization<'a> {
             <= SKEW_MAX
         {
             true => Ok(date),
-            // SDKs recognize the first two words, and correct their clock.
+            // SDKs recognize the words "Signature expired", and correct their clock offset.
             false => Err(mismatch(
                 "Signature expired: X-Amz-Date differs from the server's clock by more than 15 minutes",
             )),
@@ -116,9 +117,10 @@ impl<'a> Authorization<'a> {
     }
 
     fn sign(&self, request: &Parts, body: &[u8], secret: &str, date: SystemTime) -> Option<String> {
-        // The library takes the host from the URI if the header is absent, and panics if that has none either.
+        // The signing library takes the host from the URI if the header is absent, and panics if the URI has none
+        // either.
         request.headers.get(header::HOST)?;
-        // It logs its credentials at trace level, and the key ID is not part of what is signed.
+        // The key ID is left empty. The library logs it at trace level, and it is not part of what is signed.
         let identity = Credentials::new("", secret, None, None, "trellis").into();
         let mut settings = SigningSettings::default();
         settings.excluded_headers = None;

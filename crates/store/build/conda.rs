@@ -19,7 +19,7 @@ pub(crate) fn is_available() -> bool {
         .is_ok_and(|status| status.success())
 }
 
-/// Writes a shared library to `to` that works once it is renamed to `library`.
+/// Writes a shared library to `output` that works once it is renamed to `library`.
 pub(crate) fn install(version: &str, library: &Path, output: &Path) -> Result<()> {
     let prefix = library.with_file_name("environment");
     if prefix.exists() {

@@ -68,7 +68,8 @@ fn find_or_build_library() -> Result<PathBuf> {
     Ok(compiled)
 }
 
-/// Creates `library` atomically unless it exists. `write` gets a path in an empty directory that is deleted afterwards.
+/// Creates `library` atomically unless it exists. `write_library` gets a path in an empty directory that is deleted
+/// afterwards.
 fn create_once(library: &Path, write_library: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     if library.exists() {
         return Ok(());
@@ -101,7 +102,7 @@ fn create_once(library: &Path, write_library: impl FnOnce(&Path) -> Result<()>) 
     Ok(fs::remove_dir_all(&work_dir)?)
 }
 
-/// The same directory as in `tests/scripts/cache.sh`.
+/// Returns the build cache, which is the same directory as in `tests/scripts/cache.sh`.
 fn build_cache() -> Result<PathBuf> {
     let path = |name| {
         env::var_os(name)

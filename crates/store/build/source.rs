@@ -16,7 +16,8 @@ use crate::{cargo_env, run};
 /// Bytes of source per unit. The compiler then needs at most 1.2 GB of memory.
 const UNIT_BYTES_MAX: u64 = 350_000;
 
-/// A unit of this many bytes ends with its directory, because files of one directory share the most templates.
+/// A unit larger than this ends at the next change of directory, because files of one directory share the most
+/// templates.
 const UNIT_BYTES_ENOUGH: u64 = 60_000;
 
 /// What the build script of `librocksdb-sys` defines on Linux with the `lz4` feature. Compare them at each upgrade.
@@ -64,7 +65,7 @@ impl Sources {
         Ok(format!("{}-{checksum:08x}", cargo_env("TARGET")?))
     }
 
-    /// Writes the library to `to`, and temporary files beside it.
+    /// Writes the library to `output`, and temporary files to the same directory.
     pub(crate) fn compile(&self, output: &Path) -> Result<()> {
         let work_dir = output.parent().context("the library has no directory")?;
         let mut build = compiler()?;
@@ -94,7 +95,7 @@ impl Sources {
             .args(objects))
     }
 
-    /// The files of the library, sorted by path.
+    /// Returns the library's source files, sorted by path.
     fn files(&self) -> Result<Vec<PathBuf>> {
         let list = fs::read_to_string(self.root.join("rocksdb_lib_sources.txt"))?;
         let mut names: Vec<String> = list
@@ -110,14 +111,14 @@ impl Sources {
     }
 }
 
-/// The compiler with flags that do not depend on the Cargo profile.
+/// Returns the C++ compiler, with flags that do not depend on the Cargo profile.
 fn compiler() -> Result<cc::Build> {
     ensure!(
         env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux"),
         "Trellis builds only for Linux"
     );
     let mut build = cc::Build::new();
-    // -O3 takes half as long again and is no faster.
+    // -O3 takes 50% longer to compile and produces no faster code.
     build
         .cpp(true)
         .std("c++20")

@@ -1,4 +1,4 @@
-//! Between Raft's words and the bytes that lie on disk: protobuf with numbered fields, always.
+//! Converts Raft entries, votes, log IDs and memberships to and from their protobuf encoding on disk.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use trellis_consensus::{Membership, Position};
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
-/// What entry `frame` is; its checksum is looked at.
+/// Decodes a log entry and verifies its checksum.
 pub(crate) fn decode_entry(frame: bytes::Bytes) -> io::Result<Entry> {
     Entry::decode(frame).map_err(invalid_data)
 }
@@ -70,7 +70,7 @@ pub(crate) fn decode_membership(value: &[u8]) -> io::Result<Membership> {
         .map_err(invalid_data)
 }
 
-/// What lies on disk is not what was written there.
+/// Returns an `InvalidData` error. Throughout this crate, that kind means that stored or received data is damaged.
 pub(crate) fn invalid_data(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }

@@ -1,5 +1,7 @@
-//! The data folder itself: who may use it, which format lies in it, and how a small file is
-//! replaced so that a power cut leaves the old or the new one.
+//! Locks the data directory, checks its `FORMAT` file, and replaces small files atomically.
+//!
+//! The format number follows the feature level of the stored state. An older binary therefore rejects a directory whose
+//! rows it would misread, but can still open one whose level has not risen (design 13.3).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -10,14 +12,13 @@ use trellis_queue::FEATURE_LEVEL;
 
 use crate::OpenError;
 
-/// The format of a new folder, and the oldest that is read. 1 had the log in RocksDB.
+/// The format of a new directory, and the oldest that this binary reads. Format 1 stored the log in RocksDB.
 const FORMAT_MIN: u32 = 2;
 
-/// The newest format that is read.
+/// The newest format that this binary reads.
 const FORMAT_MAX: u32 = format_for_level(FEATURE_LEVEL);
 
-/// The format is the feature level of the state in it, plus one. So an older binary refuses a folder
-/// whose rows it would misread, and until the level rises it may have the folder back.
+/// Returns the format that a state of this feature level requires: the level plus one, but at least [`FORMAT_MIN`].
 const fn format_for_level(level: u32) -> u32 {
     let format = level + 1;
     if format > FORMAT_MIN {
@@ -27,7 +28,7 @@ const fn format_for_level(level: u32) -> u32 {
     }
 }
 
-/// The format of a folder that is in use.
+/// The `FORMAT` file of an open data directory.
 #[derive(Debug)]
 pub(crate) struct FormatFile {
     dir: PathBuf,
@@ -35,8 +36,8 @@ pub(crate) struct FormatFile {
 }
 
 impl FormatFile {
-    /// To be called before a state of that feature level is taken in: raises the number, synced, if
-    /// need be. Costs nothing else.
+    /// Raises and syncs the format number if `level` requires a higher one; otherwise it does no I/O. Call this before
+    /// storing any state of that level.
     pub(crate) fn raise_for_level(&self, level: u32) -> io::Result<()> {
         let required = format_for_level(level);
         if required > self.number.load(Ordering::Relaxed) {
@@ -47,7 +48,7 @@ impl FormatFile {
     }
 }
 
-/// Says that a state of that feature level lies in the folder, with all that belongs to it.
+/// Writes `FORMAT` as the last step of a restore, which makes the directory a valid node at feature level `level`.
 pub(crate) fn mark_complete(dir: &Path, level: u32) -> io::Result<()> {
     write_format(dir, format_for_level(level))
 }
@@ -59,7 +60,7 @@ fn write_format(dir: &Path, number: u32) -> io::Result<()> {
     )
 }
 
-/// All that Trellis puts into a data folder, and what a file system does.
+/// The names that may appear in a data directory: Trellis's own, and the file system's `lost+found`.
 pub(crate) const EXPECTED_NAMES: [&str; 11] = [
     "FORMAT",
     RESTORE_MARKER,
@@ -74,11 +75,12 @@ pub(crate) const EXPECTED_NAMES: [&str; 11] = [
     "lost+found",
 ];
 
-/// Is there while a backup is unpacked into the folder. What is beside it counts only once there is a
-/// `FORMAT`, too: then the backup was unpacked whole.
+/// A file that exists while a backup is being restored. If `FORMAT` exists too, the restore has completed and only the
+/// marker is left over.
 pub(crate) const RESTORE_MARKER: &str = "restoring";
 
-/// Refuses a folder into which half a backup was unpacked; the node would begin without its jobs.
+/// Rejects a directory with a partly restored backup, because the node would start without some of its jobs. Removes
+/// the marker of a restore that did complete.
 fn reject_incomplete_restore(dir: &Path) -> Result<(), OpenError> {
     let dir = dir.to_owned();
     if !dir.join(RESTORE_MARKER).exists() {
@@ -94,12 +96,13 @@ fn reject_incomplete_restore(dir: &Path) -> Result<(), OpenError> {
     })
 }
 
-/// Held as long as the folder is in use; the kernel lets go of it when the process ends, however.
+/// An exclusive `flock` on the directory's `LOCK` file. The kernel releases it when this is dropped or the process
+/// ends.
 pub(crate) struct DirLock {
     _file: File,
 }
 
-/// Makes the folder if need be and locks it.
+/// Creates the data directory if necessary, and locks it.
 pub(crate) fn create_and_lock(dir: &Path) -> Result<DirLock, OpenError> {
     fs::create_dir_all(dir).map_err(|source| OpenError::Io {
         action: "cannot create the data directory",
@@ -110,10 +113,11 @@ pub(crate) fn create_and_lock(dir: &Path) -> Result<DirLock, OpenError> {
     lock(dir)
 }
 
-/// Refuses a folder that is neither empty nor ours, before anything is written to it: somebody
-/// named a wrong one, such as the folder above those of several nodes.
+/// Rejects a directory that contains unrelated files, before anything is written to it. The operator has probably given
+/// the wrong path, such as the parent of several data directories.
 fn reject_foreign_dir(dir: &Path) -> Result<(), OpenError> {
-    // What a rebuilding leaves is ours, whatever a person has put beside it.
+    // Any of these identifies a data directory, whatever else it contains. During and after a rebuild, `FORMAT` is
+    // absent.
     let markers = ["FORMAT", "quarantine", "evidence"];
     if markers.iter().any(|name| dir.join(name).exists()) {
         return Ok(());
@@ -127,7 +131,7 @@ fn reject_foreign_dir(dir: &Path) -> Result<(), OpenError> {
     for entry in fs::read_dir(dir).map_err(io_error)? {
         let name = entry.map_err(io_error)?.file_name();
         let name = name.to_string_lossy().into_owned();
-        // Hidden ones come with mount points and home folders. `replace_file` may have been cut off.
+        // Mount points and home directories have hidden files, and an interrupted `replace_file` leaves a `.new` file.
         let is_expected =
             EXPECTED_NAMES.contains(&name.trim_end_matches(".new")) || name.starts_with('.');
         if !is_expected {
@@ -148,7 +152,7 @@ fn reject_foreign_dir(dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Checks the format of a locked folder, or writes it.
+/// Checks the `FORMAT` file of a locked directory, or creates it in a new one.
 pub(crate) fn open_format(dir: &Path) -> Result<FormatFile, OpenError> {
     reject_incomplete_restore(dir)?;
     let io_error = |action: &'static str| {
@@ -162,7 +166,7 @@ pub(crate) fn open_format(dir: &Path) -> Result<FormatFile, OpenError> {
     let number = match fs::read_to_string(dir.join("FORMAT")) {
         Ok(text) => check_format(dir, &text)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // Written before anything else is, so a folder with data and without it is not ours.
+            // `FORMAT` is written before the log and the state, so data without it is damaged or foreign.
             if dir.join("log").exists() || dir.join("state").exists() {
                 return Err(OpenError::NoFormat {
                     dir: dir.to_owned(),
@@ -237,12 +241,12 @@ fn check_format(dir: &Path, text: &str) -> Result<u32, OpenError> {
     }
 }
 
-/// Makes the names in `dir` durable.
+/// Makes the creation, renaming and removal of the files in `dir` durable.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Replaces `path` as one step and durably: written beside it, synced, renamed, folder synced.
+/// Replaces `path` atomically and durably, so that a power failure leaves either the old or the new content.
 pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension("new");
     let mut file = File::create(&temp_path)?;
@@ -256,7 +260,7 @@ pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Removes a folder with all that is in it; fine if it is not there.
+/// Removes a directory with all its contents. A missing directory is not an error.
 pub(crate) fn remove_dir_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -287,7 +291,7 @@ mod tests {
         assert!(message.contains("node-0"), "{message}");
         assert!(!parent.path().join("LOCK").exists());
 
-        // A person's note beside a node that is being rebuilt.
+        // A directory with `evidence` is accepted even if an operator has left other files in it.
         fs::create_dir(parent.path().join("evidence")).unwrap();
         create_and_lock(parent.path()).unwrap();
     }

@@ -1,41 +1,41 @@
+//! Errors from opening a data directory and from changing the node's identity.
+
 use std::io;
 use std::path::PathBuf;
 
 use trellis_rpc::ClusterId;
 
-/// Why a data folder can't be used. Each says what to do.
+/// A data directory cannot be used. The messages are written for the operator.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// Another process has it.
+    /// Another process holds the directory's lock.
     #[error(
         "the data directory {} is in use{}; stop that process first, or give this node another directory",
         dir.display(),
         match pid { Some(pid) => format!(" by process {pid}"), None => String::new() }
     )]
     InUse {
-        /// Which folder.
         dir: PathBuf,
-        /// What its `pid` file says.
+        /// The content of the directory's `pid` file, if it has one.
         pid: Option<String>,
     },
 
-    /// A later Trellis wrote it.
+    /// A newer version of Trellis wrote the directory.
     #[error(
         "the data directory {} has format {found}, but this binary reads only formats up to {supported}; use the newer \
          version of Trellis that wrote it (docs/errors/feature-level.md)",
         dir.display()
     )]
     NewerFormat {
-        /// Which folder.
         dir: PathBuf,
-        /// What its FORMAT file says.
+        /// The number in the `FORMAT` file.
         found: u32,
-        /// The newest that this binary reads.
+        /// The newest format that this binary reads.
         supported: u32,
     },
 
-    /// An earlier Trellis wrote it, and nothing of this one reads it.
+    /// An older version of Trellis wrote the directory, in a format that is no longer supported.
     #[error(
         "the data directory {} has format {found}, but this binary reads only format {supported} and newer; use the \
          older version of Trellis that wrote it, or give this node an empty directory so that it rejoins and copies \
@@ -43,26 +43,22 @@ pub enum OpenError {
         dir.display()
     )]
     OlderFormat {
-        /// Which folder.
         dir: PathBuf,
-        /// What its FORMAT file says.
+        /// The number in the `FORMAT` file.
         found: u32,
-        /// The oldest that this binary reads.
+        /// The oldest format that this binary reads.
         supported: u32,
     },
 
-    /// There is something, but not ours.
+    /// The `FORMAT` file is invalid, or is missing although the directory has a log or a state.
     #[error(
         "the data directory {} has data but no valid FORMAT file, so it is damaged or does not belong to Trellis; \
          give this node an empty directory",
         dir.display()
     )]
-    NoFormat {
-        /// Which folder.
-        dir: PathBuf,
-    },
+    NoFormat { dir: PathBuf },
 
-    /// There is something of somebody else's, and nothing of ours.
+    /// The directory is not a data directory, and contains files that Trellis did not create.
     #[error(
         "the data directory {} contains {found}{}; nothing was changed: give this node an empty directory, or its \
          previous one",
@@ -70,112 +66,87 @@ pub enum OpenError {
         if *is_node { ", which is itself a node's data directory (did you mean that one?)" } else { ", which does not belong to Trellis" }
     )]
     ForeignFiles {
-        /// Which folder.
         dir: PathBuf,
-        /// What is in it.
+        /// The name of one such file or subdirectory.
         found: String,
-        /// Whether that is a data folder.
+        /// Whether `found` is itself a data directory.
         is_node: bool,
     },
 
-    /// A backup was being unpacked into it.
+    /// A restore into the directory was interrupted.
     #[error(
         "a restore into the data directory {} was interrupted: run `trellis restore` again",
         dir.display()
     )]
-    IncompleteRestore {
-        /// Which folder.
-        dir: PathBuf,
-    },
+    IncompleteRestore { dir: PathBuf },
 
-    /// Only an empty folder will do.
+    /// A restore requires an empty directory, but this one already contains a node.
     #[error(
         "the data directory {} already contains a node; nothing was changed: `trellis restore` creates a new \
          cluster and requires an empty directory",
         dir.display()
     )]
-    ContainsNode {
-        /// Which folder.
-        dir: PathBuf,
-    },
+    ContainsNode { dir: PathBuf },
 
-    /// The log can't be trusted.
+    /// The Raft log is damaged, or does not match the stored state.
     #[error(
         "the log in {} is damaged ({detail}); nothing was changed",
         dir.display()
     )]
-    LogDamaged {
-        /// Which folder.
-        dir: PathBuf,
-        /// What was found.
-        detail: String,
-    },
+    LogDamaged { dir: PathBuf, detail: String },
 
-    /// The state can't be trusted.
+    /// The stored state is damaged.
     #[error(
         "the state in {} is damaged ({detail}); nothing was changed",
         dir.display()
     )]
-    StateDamaged {
-        /// Which folder.
-        dir: PathBuf,
-        /// What was found.
-        detail: String,
-    },
+    StateDamaged { dir: PathBuf, detail: String },
 
-    /// A note says that the node is out.
+    /// The directory has a quarantine file that forbids opening it.
     #[error(
         "the data directory {} is quarantined: {reason}",
         dir.display()
     )]
     Quarantined {
-        /// Which folder.
         dir: PathBuf,
-        /// What was found when it was quarantined, and what to do about it.
+        /// The cause of the quarantine, and advice for the operator.
         reason: String,
     },
 
-    /// Nothing to rebuild.
+    /// The operation requires an existing node, but the directory contains none.
     #[error("the data directory {} contains no node", dir.display())]
-    NoNode {
-        /// Which folder.
-        dir: PathBuf,
-    },
+    NoNode { dir: PathBuf },
 
-    /// The file system refused something.
+    /// A file system operation failed.
     #[error("{action} {}", dir.display())]
     Io {
-        /// What was tried.
+        /// The start of the message, such as "cannot open the log in".
         action: &'static str,
-        /// In which folder.
         dir: PathBuf,
-        /// What it said.
         #[source]
         source: io::Error,
     },
 }
 
-/// Why an identity can't be changed as asked.
+/// A change of the node's identity was rejected or has failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
-    /// A node binds once.
+    /// The node is already bound to a different cluster.
     #[error("this node is bound to cluster {bound} and refuses cluster {requested}")]
     OtherCluster {
-        /// The cluster it belongs to.
         bound: ClusterId,
-        /// The one it was asked to join.
         requested: ClusterId,
     },
 
-    /// Only an unformed node may be unbound.
+    /// A node can be unbound only while its log has neither entries nor a purge point.
     #[error(
         "this node has log entries and cannot be unbound from its cluster; give it an empty data directory to start \
          over"
     )]
     HasLog,
 
-    /// It could not be written; the process is about to end.
+    /// The write failed, and the store has stopped.
     #[error("cannot write the node's identity")]
     Io(#[from] io::Error),
 }

@@ -1,3 +1,9 @@
+//! Stops the store permanently at its first disk failure (P9).
+//!
+//! A failed write is never retried. After a failed `fsync` the kernel may have dropped the dirty pages, and would
+//! report success the next time (fault 27). If the failure is damaged data, the data directory is also quarantined, so
+//! that a restart does not use it again.
+
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
@@ -7,30 +13,24 @@ use parking_lot::Mutex;
 
 use crate::{Quarantine, StoreOptions};
 
-/// What a store does when a write or fsync failed: it says so, once, and the process ends.
+/// The hook that a store calls, with the reason, at its first failure. It normally ends the process.
 ///
-/// The default is [`trellis_consensus::fail_stop`]; tests take another.
+/// The default is [`trellis_consensus::fail_stop`]. Tests install a hook that returns.
 pub type FailStop = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// Remembers the first failure of a store. After it nothing is written or acknowledged any more,
-/// whatever a later write would say: a disk that failed an fsync once may have dropped the pages
-/// and report success the next time (fault 27).
-///
-/// A failure may also be that what is read is not what was written. Then the data folder is
-/// quarantined first, so that the next start does not try its luck with it.
-///
-/// Source: promise P9.
+/// Records the first failure of a store, after which the log and the state accept no more writes. Clones share the same
+/// state.
 #[derive(Clone)]
 pub(crate) struct FailureLatch {
     fail_stop: FailStop,
     on_damage: FailStop,
-    /// Where a quarantine is noted.
+    /// The directory in which a quarantine file is written. Without one, no file is written.
     data_dir: Option<PathBuf>,
     reason: Arc<OnceLock<String>>,
     wakers: Arc<Mutex<Vec<Waker>>>,
 }
 
-/// Lets those who wait for a write look again.
+/// Wakes threads and tasks that wait for a write, so that they notice the failure.
 type Waker = Box<dyn Fn() + Send + Sync>;
 
 impl FailureLatch {
@@ -44,19 +44,20 @@ impl FailureLatch {
         }
     }
 
-    /// `wake` is called when something fails, so that nobody goes on waiting for what will never
-    /// come. It must not own what owns this.
+    /// Registers `wake` to be called at the first failure. To avoid a reference cycle, it must hold only weak
+    /// references to the owners of this latch.
     pub(crate) fn on_stop(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.wakers.lock().push(Box::new(wake));
     }
 
-    /// Stops the store for good. The hook is called by the first failure only. The caller holds no
-    /// lock of the store.
+    /// Stops the store, and returns an error for the caller to propagate. Only the first failure calls the hook.
+    ///
+    /// The wakers lock the state's window queue and the watermarks, so the caller must hold neither.
     pub(crate) fn stop(&self, reason: impl fmt::Display) -> io::Error {
         self.trigger(reason.to_string(), &self.fail_stop, || {})
     }
 
-    /// The same because of `error` while doing `what`: damage if it is of that kind.
+    /// Stops the store because of `error`. `InvalidData` counts as damage and also quarantines the directory.
     pub(crate) fn stop_on_error(&self, context: impl fmt::Display, error: &io::Error) -> io::Error {
         let reason = format!("{context}: {error}");
         match error.kind() {
@@ -68,12 +69,12 @@ impl FailureLatch {
         }
     }
 
-    /// The same because the files are damaged: the folder is quarantined.
+    /// Stops the store because its files are damaged, and quarantines the directory.
     pub(crate) fn stop_on_damage(&self, reason: impl fmt::Display) -> io::Error {
         self.quarantine(&Quarantine::damaged(reason.to_string()))
     }
 
-    /// Stops the store for good, and quarantines its directory.
+    /// Stops the store, and writes `quarantine` to its directory if this is the first failure.
     pub(crate) fn quarantine(&self, quarantine: &Quarantine) -> io::Error {
         let error_after_stop = self.trigger(quarantine.advice(), &self.on_damage, || {
             let written = self
@@ -81,7 +82,7 @@ impl FailureLatch {
                 .as_deref()
                 .map(|data_dir| quarantine.write(data_dir));
             if let Some(Err(error)) = written {
-                // The next start finds the damage itself, or fails as well.
+                // The next start is likely to detect the problem again, or to fail on the same disk.
                 tracing::error!(%error, "cannot record the quarantine");
             }
         });
@@ -99,7 +100,7 @@ impl FailureLatch {
         io::Error::other(reason)
     }
 
-    /// `Err` once something failed.
+    /// Returns the reason as an error if the store has stopped.
     pub(crate) fn check(&self) -> io::Result<()> {
         match self.reason.get() {
             None => Ok(()),

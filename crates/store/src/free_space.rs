@@ -1,20 +1,18 @@
+//! Measures the free space of a file system.
+
 use std::io;
 use std::path::Path;
 
-/// Room on the file system of a folder, in bytes.
+/// The free and total space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreeSpace {
-    /// What this process may still write (without the blocks reserved for root).
+    /// The space that is available to this process, which excludes the blocks reserved for root.
     pub free: u64,
-    /// The size of the file system.
     pub total: u64,
 }
 
-/// Asks the file system that holds `dir`. Every node tells the leader with its pings (design 11).
-///
-/// # Errors
-///
-/// What the system call says, for example that `dir` does not exist.
+/// Returns the space of the file system that contains `dir`. Every node reports its free space to the leader (design
+/// 11.5).
 pub fn free_space(dir: &Path) -> io::Result<FreeSpace> {
     let stats = rustix::fs::statvfs(dir)?;
     Ok(FreeSpace {

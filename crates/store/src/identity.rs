@@ -1,3 +1,8 @@
+//! The node's persistent identity: its ID, name, cluster and epoch.
+//!
+//! The identity is one named value in the log's segment files, so it is written atomically and is lost only together
+//! with the votes and entries. See design 7.2 and 12.
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,37 +17,35 @@ use crate::failure::FailureLatch;
 use crate::log::{LogEngine, LogOp, LogStore};
 use crate::{IdentityError, OpenError, Store, StoreOptions};
 
-/// Who this node is, as its disk says.
-///
-/// Source: design 7 and 12.
+/// The identity of this node, as stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredIdentity {
-    /// Drawn at random and on disk before anybody is told.
+    /// A random ID, which is synced before it is announced to any other node.
     pub node: NodeId,
-    /// Stable, like `trellis-0`; empty until it is set.
+    /// The node's stable name, such as `trellis-0`. It is empty until it is set.
     pub name: String,
-    /// The cluster it bound itself to.
+    /// The cluster to which the node has bound itself.
     pub cluster: Option<ClusterId>,
-    /// The highest run that was ever handed out; 0 before the first.
+    /// The highest epoch that any incarnation of this node has used, or 0 before the first.
     pub epoch: Epoch,
-    /// Whether its cluster has been formed, so that forming is over for ever.
+    /// Marks a node whose cluster has been bootstrapped. A restore sets it, but startup does not read it.
     pub bootstrapped: bool,
-    /// The peer address at which it was before it moved.
+    /// The peer address that the node had before its address changed.
     pub former_address: Option<String>,
-    /// Whether its cluster began with this node alone and takes in its initial members when they ask.
+    /// Set after a restore or a recovery, while the cluster automatically admits its missing initial members.
     pub admits_initial_members: bool,
-    /// The cluster whose place its cluster has taken.
+    /// The cluster that this node's cluster has replaced through a restore or a recovery.
     pub replaced_cluster: Option<ClusterId>,
 }
 
-/// How it lies on disk.
+/// The protobuf encoding of [`StoredIdentity`].
 #[derive(Clone, PartialEq, Message)]
 struct IdentityRecord {
     #[prost(fixed64, tag = "1")]
     node: u64,
     #[prost(string, tag = "2")]
     name: String,
-    /// Sixteen bytes, big-endian; empty while unbound.
+    /// Sixteen big-endian bytes, or empty while the node is unbound.
     #[prost(bytes = "vec", tag = "3")]
     cluster: Vec<u8>,
     #[prost(uint64, tag = "4")]
@@ -53,16 +56,16 @@ struct IdentityRecord {
     former_address: Option<String>,
     #[prost(bool, tag = "7")]
     admits_initial_members: bool,
-    /// As `cluster`.
+    /// Encoded like `cluster`.
     #[prost(bytes = "vec", tag = "8")]
     replaced_cluster: Vec<u8>,
 }
 
 const VALUE_NAME: &str = "identity";
 
-/// Changes who this node is, on disk first. Clones are the same identity.
+/// Reads and durably updates the node's identity. Clones share the same identity.
 ///
-/// Every change blocks for one sync; a change that can't be written stops the process.
+/// An update blocks for one sync of the log. If the write fails, the store stops.
 #[derive(Clone)]
 pub struct IdentityStore {
     state: Arc<IdentityState>,
@@ -76,7 +79,7 @@ struct IdentityState {
 }
 
 impl IdentityStore {
-    /// Reads the identity, or draws one and writes it down.
+    /// Reads the identity. In a new log, it generates one and stores it.
     pub(crate) fn open(
         engine: Arc<dyn LogEngine>,
         log: LogStore,
@@ -95,7 +98,7 @@ impl IdentityStore {
             }
             None => {
                 let generated = StoredIdentity {
-                    // 0 is nobody.
+                    // 0 is not a valid node ID.
                     node: NodeId(rand::random_range(1..=u64::MAX)),
                     name: String::new(),
                     cluster: None,
@@ -120,31 +123,26 @@ impl IdentityStore {
         })
     }
 
-    /// Whether nobody has an identity in this log yet.
+    /// Whether the log has no identity yet.
     pub(crate) fn is_new(engine: &dyn LogEngine) -> io::Result<bool> {
         Ok(engine.named_value(VALUE_NAME)?.is_none())
     }
 
-    /// As of now.
     pub fn get(&self) -> StoredIdentity {
         self.state.current.lock().clone()
     }
 
-    /// A run that was never used before: for a start, and for each new origin (design 7).
-    ///
-    /// # Errors
-    ///
-    /// It could not be written; the process is about to end.
+    /// Durably increments the epoch and returns it. Each incarnation of the node needs a new epoch (design 7.2).
     pub fn next_epoch(&self) -> io::Result<Epoch> {
         self.update(|identity| identity.epoch = Epoch(identity.epoch.0 + 1))
             .map(|identity| identity.epoch)
     }
 
-    /// Binds this node to a cluster, once: the same one again changes nothing.
+    /// Binds this node to a cluster. Binding it to the same cluster again has no effect.
     ///
     /// # Errors
     ///
-    /// [`IdentityError::OtherCluster`] if it is bound to another; [`IdentityError::Io`].
+    /// [`IdentityError::OtherCluster`] if the node is bound to a different cluster.
     pub fn bind(&self, cluster: ClusterId) -> Result<(), IdentityError> {
         match self.get().cluster {
             Some(bound) if bound == cluster => Ok(()),
@@ -159,12 +157,11 @@ impl IdentityStore {
         }
     }
 
-    /// Takes the binding back, so that the node can be bound to another cluster: the way out for a
-    /// node whose cluster was never formed.
+    /// Removes the binding, so that a node whose bootstrap never completed can join another cluster.
     ///
     /// # Errors
     ///
-    /// [`IdentityError::HasLog`] once it has or had a log entry; [`IdentityError::Io`].
+    /// [`IdentityError::HasLog`] if the node's log has entries or a purge point.
     pub fn unbind(&self) -> Result<(), IdentityError> {
         if !self.state.log.is_pristine() {
             return Err(IdentityError::HasLog);
@@ -176,8 +173,7 @@ impl IdentityStore {
         Ok(())
     }
 
-    /// Makes the node a member of `cluster` whatever it was bound to: for a copied folder whose
-    /// cluster goes on elsewhere. The same has to be done to its other members.
+    /// Binds the node to `cluster` regardless of its current binding. See [`bind_copy`].
     fn rebind(&self, cluster: ClusterId) -> io::Result<()> {
         self.update(|identity| {
             identity.cluster = Some(cluster);
@@ -186,11 +182,7 @@ impl IdentityStore {
         Ok(())
     }
 
-    /// The name by which configuration and other nodes know it.
-    ///
-    /// # Errors
-    ///
-    /// It could not be written; the process is about to end.
+    /// Stores the name under which the configuration and the other nodes know this node.
     pub fn set_name(&self, name: &str) -> io::Result<()> {
         if self.get().name != name {
             self.update(|identity| name.clone_into(&mut identity.name))?;
@@ -198,11 +190,7 @@ impl IdentityStore {
         Ok(())
     }
 
-    /// Where it was before it moved; `None`: that matters no more.
-    ///
-    /// # Errors
-    ///
-    /// It could not be written; the process is about to end.
+    /// Stores the node's previous peer address, or clears it.
     pub fn set_former_address(&self, address: Option<String>) -> io::Result<()> {
         if self.get().former_address != address {
             self.update(|identity| identity.former_address = address)?;
@@ -210,11 +198,7 @@ impl IdentityStore {
         Ok(())
     }
 
-    /// The cluster is formed: this node has seen its first membership.
-    ///
-    /// # Errors
-    ///
-    /// It could not be written; the process is about to end.
+    /// Sets [`StoredIdentity::bootstrapped`].
     pub fn set_bootstrapped(&self) -> io::Result<()> {
         if !self.get().bootstrapped {
             self.update(|identity| identity.bootstrapped = true)?;
@@ -222,11 +206,7 @@ impl IdentityStore {
         Ok(())
     }
 
-    /// All initial members are in the cluster.
-    ///
-    /// # Errors
-    ///
-    /// It could not be written; the process is about to end.
+    /// Records that all initial members have joined the restored or recovered cluster.
     pub fn stop_admitting_members(&self) -> io::Result<()> {
         self.update(|identity| identity.admits_initial_members = false)
             .map(drop)
@@ -246,13 +226,9 @@ impl IdentityStore {
     }
 }
 
-/// Makes the node of the data folder `dir`, which nobody may have open, a member of `cluster`, with all
-/// that it has. For copied folders whose cluster goes on elsewhere: done to all of them, they are a
-/// cluster of their own.
+/// Binds the node in a copied data directory to `cluster`, keeping all its data. The directory must not be in use.
 ///
-/// # Errors
-///
-/// [`OpenError`]: the folder holds no node, or can't be opened or written.
+/// If this is done to the copies of all members, they form a separate cluster that can run alongside the original.
 pub fn bind_copy(dir: &Path, cluster: ClusterId) -> Result<(), OpenError> {
     if !dir.join("log").exists() {
         return Err(OpenError::NoNode {
@@ -275,7 +251,7 @@ fn write(engine: &dyn LogEngine, identity: &StoredIdentity) -> io::Result<()> {
 }
 
 impl StoredIdentity {
-    /// Writes it down.
+    /// Returns the operation that stores this identity in the log.
     pub(crate) fn to_log_op(&self) -> LogOp<'static> {
         LogOp::SetValue {
             name: VALUE_NAME,

@@ -1,5 +1,7 @@
-//! The list of members that a node keeps beside its data, for people and for whoever is about to
-//! clear the folder: it can be read when log and state can't.
+//! The `members` file, a plain-text copy of the cluster's membership.
+//!
+//! Operators can read it even if the log and the state are damaged. A rebuild uses it to avoid discarding the only copy
+//! of the data.
 
 use std::fs;
 use std::io;
@@ -7,30 +9,23 @@ use std::path::Path;
 
 use crate::data_dir::replace_file;
 
-/// The list's file.
 pub(crate) const MEMBERS_FILE: &str = "members";
 
-/// What stands behind the node whose folder it is.
+/// The suffix of the line that describes the node that owns the directory.
 const LOCAL_SUFFIX: &str = "(this node)";
 
-/// One member, as the list names it.
+/// One line of the `members` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedMember {
-    /// Its stable name.
     pub name: String,
-    /// Its peer address.
+    /// The member's peer address.
     pub address: String,
-    /// Whether it votes.
     pub voter: bool,
-    /// Whether it is the node whose folder it is.
+    /// Whether this member is the node that owns the directory.
     pub is_local: bool,
 }
 
-/// Replaces the list in the data folder `dir`, durably.
-///
-/// # Errors
-///
-/// What the disk said.
+/// Durably replaces the `members` file in the data directory `dir`.
 pub fn write_member_list(dir: &Path, members: &[ListedMember]) -> io::Result<()> {
     let lines = members.iter().map(|member| {
         let role = if member.voter { "voter" } else { "learner" };
@@ -44,8 +39,8 @@ pub fn write_member_list(dir: &Path, members: &[ListedMember]) -> io::Result<()>
     )
 }
 
-/// Whether the node of the data folder `dir` was, when it last looked, the only voter of its
-/// cluster: nobody else has its jobs. `false` if there is no list.
+/// Whether the `members` file in `dir` lists this node as the only voter, so that no other node is sure to have its
+/// jobs. Returns false if the file cannot be read.
 pub fn is_only_voter(dir: &Path) -> bool {
     let Ok(text) = fs::read_to_string(dir.join(MEMBERS_FILE)) else {
         return false;

@@ -1,26 +1,27 @@
+//! Prometheus metrics of the log and the stored state.
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
-/// What the log tells the operator. Cloning shares the counters.
+/// The metrics of the Raft log. Clones share the same values.
 #[derive(Clone, Debug)]
 pub struct LogMetrics {
-    /// Seconds that one write with its sync took.
+    /// The duration of each write, including its sync.
     pub sync_seconds: Histogram,
-    /// Entries that went to disk with one sync.
     pub entries_per_sync: Histogram,
-    /// Entries written since the start.
+    /// The number of entries written since the process started.
     pub entries: Counter,
-    /// Bytes of entries written since the start.
+    /// The total size of the entries written since the process started.
     pub bytes: Counter,
-    /// Bytes of entries that the log holds now.
+    /// The approximate size of the entries that are currently in the log.
     pub log_bytes: Gauge,
-    /// Bytes of entries in memory now.
+    /// The size of the entries that are currently cached in memory.
     pub tail_bytes: Gauge,
-    /// The newest index on disk.
+    /// The last index that is synced to this node's disk.
     pub synced_index: Gauge,
-    /// Reads that had to go to disk.
+    /// The number of reads that the in-memory tail could not serve.
     pub disk_reads: Counter,
 }
 
@@ -40,7 +41,7 @@ impl Default for LogMetrics {
 }
 
 impl LogMetrics {
-    /// Adds everything to `registry`, under names that begin with `log_`.
+    /// Registers the metrics with the prefix `log_`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("log");
         registry.register_with_unit(
@@ -86,34 +87,34 @@ impl LogMetrics {
     }
 }
 
-/// What the mirror tells the operator. Cloning shares the counters.
+/// The metrics of the stored state. Clones share the same values.
 #[derive(Clone, Debug)]
 pub struct StateMetrics {
-    /// Windows written.
+    /// The number of write windows that were written to RocksDB.
     pub windows: Counter,
-    /// Rows and bodies put or deleted by windows.
+    /// The number of puts and deletions in those windows.
     pub rows: Counter,
-    /// Bytes of rows and bodies written by windows.
+    /// The approximate total size of those windows.
     pub bytes: Counter,
-    /// Jobs that lived shorter than a window and never touched the disk.
+    /// The number of jobs that were created and deleted within one window, so that their rows were never written.
     pub short_lived_jobs: Counter,
-    /// Seconds that one write of a window took.
+    /// The time that writing each window to RocksDB took.
     pub window_seconds: Histogram,
-    /// Seconds that one flush took.
+    /// The duration of each flush that the store requested.
     pub flush_seconds: Histogram,
-    /// Applied index of the last written window.
+    /// The applied index of the last written window.
     pub written_index: Gauge,
-    /// Applied index that survives a power cut without the log.
+    /// The applied index up to which the state is known to be flushed, so that it survives a power failure.
     pub durable_index: Gauge,
-    /// Index of the current snapshot.
+    /// The applied index of the current snapshot.
     pub snapshot_index: Gauge,
-    /// Snapshots built.
+    /// The number of snapshots that this node has built.
     pub snapshots: Counter,
-    /// Bytes of bodies that are owed to connections.
+    /// The total size of the bodies that are pinned for replies.
     pub pinned_bytes: Gauge,
-    /// Bodies answered from memory.
+    /// The number of bodies that were found in memory when they were pinned.
     pub body_hits: Counter,
-    /// Bodies read from disk.
+    /// The number of times that a pinned body was read from RocksDB.
     pub body_reads: Counter,
 }
 
@@ -138,7 +139,7 @@ impl Default for StateMetrics {
 }
 
 impl StateMetrics {
-    /// Adds everything to `registry`, under names that begin with `state_`.
+    /// Registers the metrics with the prefix `state_`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("state");
         registry.register(

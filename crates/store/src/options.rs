@@ -1,3 +1,5 @@
+//! The settings of the log and the stored state.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -5,16 +7,15 @@ use trellis_types::limits;
 
 use crate::FailStop;
 
-/// How a store behaves. The defaults are what a production node runs with.
+/// The settings of a store. The defaults are the production values, before scaling to the memory and the volume.
 #[derive(Clone)]
 pub struct StoreOptions {
-    /// The raft log.
     pub log: LogOptions,
-    /// The mirror of the machine.
     pub state: StateOptions,
-    /// Called once, with one sentence, when a write or fsync failed.
+    /// Called with the reason if the store's first failure is an I/O error or a violated invariant.
     pub fail_stop: FailStop,
-    /// Called instead when what was read is not what was written; the folder is quarantined then.
+    /// Called instead of `fail_stop` if the first failure quarantines the directory, for example because data is
+    /// damaged.
     pub on_damage: FailStop,
 }
 
@@ -30,8 +31,8 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
-    /// The same for a process that may use so many bytes of memory: what is kept or gathered there is
-    /// less where there is little.
+    /// Scales caches, queues and memtables to a process that may use `bytes` of memory. Below 2 GiB they shrink
+    /// proportionally, down to a sixteenth of their size.
     #[must_use]
     pub fn scaled_to_memory(mut self, bytes: u64) -> Self {
         let scale = |full_size: usize| {
@@ -56,8 +57,7 @@ impl StoreOptions {
         self
     }
 
-    /// The same for a volume of so many bytes: on a small one nothing is written in such large pieces
-    /// that a few of them fill it.
+    /// Limits the sizes of files and flushes on a volume of `bytes`, so that a few of them cannot fill a small volume.
     #[must_use]
     pub fn scaled_to_volume(mut self, bytes: u64) -> Self {
         let (total_max, file_max) = ((bytes / 16).max(MIB), (bytes / 64).max(MIB));
@@ -76,35 +76,36 @@ impl StoreOptions {
 
 const MIB: u64 = 1024 * 1024;
 
-/// Memory from which on nothing is made smaller.
+/// With at least this much memory, [`StoreOptions::scaled_to_memory`] keeps the full sizes.
 const FULL_SIZE_MEMORY_BYTES: u64 = 2 * 1024 * MIB;
 
-/// Bounds of the raft log.
+/// The settings of the Raft log.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// Whether a write is on the disk before it is acknowledged. `false` breaks promise P1 and is
-    /// for benchmarks that want to know what the syncs cost, and for tests of other things.
+    /// Whether a write is synced before it is acknowledged. `false` breaks P1, and is only for tests and for benchmarks
+    /// that measure the cost of syncs.
     pub sync: bool,
-    /// Bytes of newest entries kept in memory for replication and apply. A follower that is
-    /// further behind is served from disk.
+    /// The size of the newest entries that are kept in memory for replication and `apply`. A follower that lags further
+    /// is served from disk.
     pub tail_bytes: usize,
-    /// Bytes that may wait for the writer; beyond it an append waits, which is the last resort:
-    /// Raft itself stands still meanwhile, and hears no leader. The tail holds the same bytes, so
-    /// that what waits here costs no further memory up to [`Self::tail_bytes`].
+    /// The size of the entries that may be queued for the writer before an append blocks. That is a last resort,
+    /// because it stalls Raft, including its handling of the leader's messages.
+    ///
+    /// The queue shares its entries with the tail, so up to [`Self::tail_bytes`] it uses no additional memory.
     pub queue_bytes: usize,
-    /// Bytes written with one sync at most; one entry is written however large.
+    /// The maximum size of the entries that share one sync. A single larger append is still written whole.
     pub batch_bytes: usize,
-    /// Bytes of entries that one read of the log returns at most, but always one entry.
+    /// The size at which a read for replication or `apply` stops. It returns at least one entry, however large.
     pub read_bytes: usize,
-    /// How long a write may be outstanding before it counts as failed (design 10.7).
+    /// A write that has not completed after this time counts as failed and stops the store (design 10.7).
     pub write_timeout: Duration,
-    /// Bytes of one file of the log. A write is in one of them; a larger one has a file of its own.
-    /// Two are there at least.
+    /// The size of a segment file. A write never spans segments, and a larger write gets a file of its own. The log
+    /// normally has at least two files: the active segment and a spare.
     pub segment_bytes: usize,
-    /// Bytes of files that are kept for what comes when a purge has freed them, but always one.
+    /// The maximum total size of the freed segments that are kept for reuse. One spare is allowed regardless of this
+    /// limit.
     pub spare_bytes: usize,
-    /// Accept a first entry with an index above 0 in an empty log. openraft's own storage tests
-    /// do that; a node never does.
+    /// Lets an empty log start at an index above 0. Only openraft's storage tests need this.
     pub allow_any_first_index: bool,
 }
 
@@ -124,33 +125,34 @@ impl Default for LogOptions {
     }
 }
 
-/// Bounds of the mirror of the machine.
+/// The settings of the stored state.
 #[derive(Clone, Debug)]
 pub struct StateOptions {
-    /// Changes are gathered so long before they are written as one window.
+    /// How long a window collects changes. The first entry that is applied after this time closes it, unless the window
+    /// queue is full.
     pub window_duration: Duration,
-    /// Or until they are so many bytes.
+    /// The estimated size at which a window is closed early.
     pub window_bytes: usize,
-    /// Closed windows that may wait for the writer; when they do and the next one is full, apply
-    /// waits.
+    /// The number of closed windows that may wait for the writer. When that many are waiting and the open window is
+    /// full, `apply` blocks.
     pub queued_windows_max: usize,
-    /// Bytes of windows after which a flush makes them durable.
+    /// The size of the written windows that triggers a flush, which makes them durable.
     pub flush_bytes: u64,
-    /// Bytes of log that a restart may have to replay before a flush is forced.
+    /// A flush is also triggered when a restart would have to replay more than this many bytes of log.
     pub replay_bytes: u64,
-    /// Bytes of bodies kept in memory beside those of open windows.
+    /// The size of the cache for the bodies of recently written jobs. Bodies in unwritten windows are not counted.
     pub body_cache_bytes: usize,
-    /// Bodies of at least so many bytes lie in blob files, which compactions seldom copy.
+    /// Bodies of at least this size are stored in RocksDB's blob files, which compactions rarely rewrite.
     pub blob_bytes_min: u64,
-    /// Bytes of RocksDB's cache of blocks.
+    /// The size of RocksDB's block cache.
     pub block_cache_bytes: usize,
-    /// Bytes of one table.
+    /// The target size of a table file.
     pub table_bytes: u64,
-    /// Bytes of the first level of tables; a compaction takes at most twice as many at once, and as
-    /// many have to be free meanwhile.
+    /// The target size of RocksDB's level 1. A compaction is limited to about twice this size, and needs that much free
+    /// space while it runs.
     pub level_bytes: u64,
-    /// Bytes of a memtable of the families that hold most (jobs, bodies). More than
-    /// [`Self::flush_bytes`], so that RocksDB rarely flushes unasked.
+    /// The memtable size of the largest column families, `jobs` and `bodies`. It exceeds [`Self::flush_bytes`], so that
+    /// RocksDB rarely flushes on its own.
     pub memtable_bytes: usize,
 }
 

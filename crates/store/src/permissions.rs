@@ -1,7 +1,6 @@
-//! Jobs are nobody's business but the node's: its folders and files are for its own user.
+//! Restricts the data directory to the node's own user, because job bodies may be confidential.
 //!
-//! What is made from now on is so by the process' umask, also what RocksDB makes. This looks after
-//! what is there already.
+//! The process's umask protects new files, including RocksDB's. This module corrects the permissions of existing files.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -10,11 +9,10 @@ use std::path::Path;
 
 use crate::data_dir::EXPECTED_NAMES;
 
-/// What group and others may do with a file.
 const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
-/// Takes the data folder `dir` and all of Trellis' in it away from group and others. What can't be
-/// changed stays as it is, with a warning: a volume's folder may belong to somebody else.
+/// Removes the group's and others' permissions from `dir` and from Trellis's files in it. A failure only logs a
+/// warning, because the root of a volume may belong to another user.
 pub(crate) fn make_private(dir: &Path) {
     let mut failures = ChmodFailures::default();
     failures.record(dir, restrict(dir));
@@ -33,6 +31,7 @@ pub(crate) fn make_private(dir: &Path) {
     }
 }
 
+/// Counts the files whose permissions could not be changed, and keeps the first error for the warning.
 #[derive(Default)]
 struct ChmodFailures {
     count: usize,
@@ -52,8 +51,8 @@ impl ChmodFailures {
     }
 }
 
-/// `path` and all that is in it. A link is followed where an operator may have put one: in place of
-/// the folder itself, or of one right in it.
+/// Restricts `path` and its contents. `path` itself may be a symbolic link, because an operator may have moved a
+/// directory such as `log` elsewhere. Links inside it are skipped.
 fn restrict_recursively(path: &Path, failures: &mut ChmodFailures) {
     failures.record(path, restrict(path));
     let Ok(entries) = fs::read_dir(path) else {

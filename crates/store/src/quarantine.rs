@@ -1,3 +1,12 @@
+//! Quarantines a node whose data cannot be trusted, and rebuilds it.
+//!
+//! A quarantine is the file `quarantine` in the data directory, so it survives restarts. Its first line is the kind,
+//! and the rest is the reason. While it exists, old generations of the state are kept for diagnosis.
+//!
+//! A *rebuild* moves the node's files to `evidence/<time>/`, so that the node starts empty, gets a new ID and copies
+//! the data from its peers. It deletes nothing. The rebuild is recorded in the quarantine file first, and that file is
+//! moved last, so the next start completes an interrupted rebuild. See design 10.12 and ADR 0005.
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,39 +16,36 @@ use crate::OpenError;
 use crate::data_dir::{self, replace_file, sync_dir};
 use crate::member_list::MEMBERS_FILE;
 
-/// The note in a data folder that its node is out: it stays so over restarts until a person says
-/// otherwise. While it is there, nothing in the folder is deleted.
+/// The content of a quarantine file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quarantine {
-    /// What is wrong, in kind.
     pub kind: QuarantineKind,
-    /// What was found; one sentence.
+    /// One sentence that describes the problem.
     pub reason: String,
 }
 
-/// How much of a quarantined folder can be relied upon.
+/// The kind of a quarantine, which determines whether the directory can still be opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QuarantineKind {
-    /// Files are damaged: nothing of it is opened, so the node takes no part in anything.
+    /// Files are damaged. The directory cannot be opened, so the node does not participate in the cluster.
     Damaged,
-    /// The state is whole but not that of the other replicas: log and vote are good.
+    /// The state is readable but differs from that of the other replicas. The log and the vote are still valid, so the
+    /// directory can be opened.
     Diverged,
-    /// The files are intact, and hold committed entries that the cluster has lost. Only a recovery opens them.
+    /// The files are intact, and contain committed entries that the cluster has lost. Only a recovery opens them.
     Ahead,
-    /// Its content is on the way to the folder of evidence of that name.
+    /// A rebuild is pending or in progress. The value names its subdirectory of `evidence`.
     Rebuilding(String),
 }
 
-/// Where the content of folders goes that were rebuilt.
+/// The subdirectory to which a rebuild moves the node's files.
 const EVIDENCE_DIR: &str = "evidence";
-/// All that makes up a node, beside the note.
+/// The files and directories that a rebuild moves, apart from the quarantine file.
 const NODE_FILES: [&str; 5] = ["FORMAT", "log", "state", "snapshots", MEMBERS_FILE];
 
 impl Quarantine {
-    /// The note's file.
     pub(crate) const FILE_NAME: &str = "quarantine";
 
-    /// Files of the folder are damaged.
     pub fn damaged(reason: impl Into<String>) -> Self {
         Self {
             kind: QuarantineKind::Damaged,
@@ -47,7 +53,6 @@ impl Quarantine {
         }
     }
 
-    /// The state is not that of the other replicas.
     pub fn diverged(reason: impl Into<String>) -> Self {
         Self {
             kind: QuarantineKind::Diverged,
@@ -55,7 +60,7 @@ impl Quarantine {
         }
     }
 
-    /// The log holds committed entries that the leader lacks.
+    /// Returns the quarantine for a log that has committed entries that the leader lacks.
     pub(crate) fn ahead(reason: impl Into<String>) -> Self {
         Self {
             kind: QuarantineKind::Ahead,
@@ -63,7 +68,7 @@ impl Quarantine {
         }
     }
 
-    /// What was found, and what an operator should do about it.
+    /// Returns the reason, followed by what the operator should do.
     pub fn advice(&self) -> String {
         let remedy = match self.kind {
             QuarantineKind::Ahead => {
@@ -74,17 +79,13 @@ impl Quarantine {
         format!("{}; {remedy} (docs/errors/quarantined.md)", self.reason)
     }
 
-    /// Whether the node in `dir` holds committed entries that its cluster has lost.
+    /// Whether the node in `dir` is quarantined because it has committed entries that its cluster has lost.
     pub fn is_ahead(dir: &Path) -> bool {
         matches!(Self::read(dir), Ok(Some(quarantine)) if quarantine.kind == QuarantineKind::Ahead)
     }
 
-    /// The note in `dir`, if there is one. One that can't be understood counts as
-    /// [`QuarantineKind::Damaged`]: it was not written for nothing.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Reads the quarantine file in `dir`, if there is one. An unrecognized kind is treated as
+    /// [`QuarantineKind::Damaged`], because the file was written for a reason.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
         match fs::read(dir.join(Quarantine::FILE_NAME)) {
             Ok(raw) => Ok(Some(Self::parse(&String::from_utf8_lossy(&raw)))),
@@ -93,12 +94,8 @@ impl Quarantine {
         }
     }
 
-    /// Notes it in `dir`, durably. A note that says that files are damaged is not replaced by one
-    /// that says less.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Durably writes the quarantine file in `dir`. [`QuarantineKind::Diverged`] is the mildest kind and does not
+    /// replace an existing file; the other kinds do.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         if self.kind == QuarantineKind::Diverged && Self::read(dir)?.is_some() {
             return Ok(());
@@ -109,7 +106,7 @@ impl Quarantine {
         )
     }
 
-    /// Whether there is a note in `dir`, or it can't be told.
+    /// Whether `dir` has a quarantine file. Also returns true if that cannot be determined.
     pub(crate) fn exists(dir: &Path) -> bool {
         !matches!(dir.join(Quarantine::FILE_NAME).try_exists(), Ok(false))
     }
@@ -143,13 +140,12 @@ impl std::fmt::Display for Quarantine {
     }
 }
 
-/// Takes everything that makes up a node out of the data folder `dir`, so that it starts as a new
-/// one: moved to a folder of evidence in `dir`, never deleted. Nobody may have the folder open.
-/// Returns that folder. A process that ends half-way has lost nothing: the next start goes on.
+/// Moves the node's files to a new subdirectory of `evidence` and returns its path. The node then starts as a new one.
+/// If the process ends midway, the next start completes the move.
 ///
 /// # Errors
 ///
-/// [`OpenError`]: it is in use, it holds no node, or the file system refused something.
+/// The directory is in use or contains no node, or a file system operation failed.
 pub fn rebuild(dir: &Path) -> Result<PathBuf, OpenError> {
     let io_error = |source| OpenError::Io {
         action: "cannot clear the data directory",
@@ -178,12 +174,8 @@ pub fn rebuild(dir: &Path) -> Result<PathBuf, OpenError> {
     finish_rebuild(dir, &quarantine).map_err(io_error)
 }
 
-/// Notes that the folder is to be rebuilt as [`rebuild`] does it, before it is opened again: for a
-/// process that has it open. Returns where its content will be.
-///
-/// # Errors
-///
-/// What the disk said.
+/// Schedules a [`rebuild`] for the next time that the directory is opened, for a process that currently has it open.
+/// Returns the path to which the files will be moved.
 pub fn rebuild_at_next_start(dir: &Path, reason: &str) -> io::Result<PathBuf> {
     let quarantine = new_rebuild(dir, reason.to_owned());
     quarantine.write(dir)?;
@@ -193,7 +185,7 @@ pub fn rebuild_at_next_start(dir: &Path, reason: &str) -> io::Result<PathBuf> {
     })
 }
 
-/// The note of a rebuilding that begins now, into a folder that is not there yet.
+/// Returns the quarantine that records a new rebuild, with an unused directory name based on the current time.
 fn new_rebuild(dir: &Path, reason: String) -> Quarantine {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let seconds = now.map_or(0, |elapsed| elapsed.as_secs());
@@ -211,19 +203,19 @@ fn new_rebuild(dir: &Path, reason: String) -> Quarantine {
     }
 }
 
-/// Whether a node was ever taken out of this folder and its evidence is still there, or one is to
-/// be.
+/// Whether `dir` contains the evidence of an earlier rebuild, or a rebuild is pending.
 pub fn has_evidence(dir: &Path) -> bool {
     dir.join(EVIDENCE_DIR).exists() || is_being_rebuilt(dir)
 }
 
-/// Whether the next start clears the folder: a rebuilding was noted, or was interrupted.
+/// Whether a rebuild was scheduled or interrupted, so that the next start moves the node's files aside.
 pub fn is_being_rebuilt(dir: &Path) -> bool {
     let quarantine = Quarantine::read(dir).ok().flatten();
     quarantine.is_some_and(|quarantine| matches!(quarantine.kind, QuarantineKind::Rebuilding(_)))
 }
 
-/// Goes on with a rebuilding that was noted. The note goes last.
+/// Performs the rebuild that `quarantine` records. The quarantine file is moved last, so this can be repeated after a
+/// crash.
 pub(crate) fn finish_rebuild(dir: &Path, quarantine: &Quarantine) -> io::Result<PathBuf> {
     let QuarantineKind::Rebuilding(evidence_name) = &quarantine.kind else {
         return Err(io::Error::other("no rebuild is in progress"));
@@ -247,7 +239,8 @@ pub(crate) fn finish_rebuild(dir: &Path, quarantine: &Quarantine) -> io::Result<
     Ok(evidence)
 }
 
-/// A folder's name as [`rebuild`] draws it: digits, and a count.
+/// Whether `name` consists of digits and hyphens, like the names that [`new_rebuild`] generates. This excludes paths
+/// such as `../..`.
 fn is_evidence_name(name: &str) -> bool {
     !name.is_empty()
         && name
@@ -298,7 +291,7 @@ mod tests {
             .write(dir.path())
             .unwrap();
 
-        // It ended behind the first step.
+        // Simulate a rebuild that crashed after moving the first file.
         let quarantine = Quarantine {
             kind: QuarantineKind::Rebuilding("17".into()),
             reason: "a block is bad".into(),

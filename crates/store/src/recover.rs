@@ -1,4 +1,4 @@
-//! What one node has left, and how it goes on alone.
+//! Forces a new single-node cluster from one surviving node, after the majority is lost (`trellis recover`, ADR 0011).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,11 +18,11 @@ use crate::{
     OpenError, OpenStore, Quarantine, Store, StoreOptions, StoredIdentity, codec, is_being_rebuilt,
 };
 
-/// Bytes of log that are read at once.
+/// The size of the entries that each read returns during replay.
 const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 
-/// A node that does not run, with all that it has: its state, and the whole log applied to it, whatever
-/// of that it knew to be committed. Keeps its data folder locked.
+/// A stopped node, with its whole log applied to its state in memory, including entries that it did not know to be
+/// committed. It keeps the data directory locked.
 pub struct OfflineReplica {
     dir: PathBuf,
     store: OpenStore,
@@ -32,16 +32,16 @@ pub struct OfflineReplica {
 }
 
 impl OfflineReplica {
-    /// Reads the node in the data folder `dir`. What it says does not change.
+    /// Loads the node in the data directory `dir`, without changing its entries, vote or identity.
     ///
     /// # Errors
     ///
-    /// [`OpenError`]: there is no node that was ever part of a cluster, it runs, or is damaged.
+    /// The directory is in use, is damaged, or contains no node that has been part of a cluster.
     pub fn open(dir: &Path, options: StoreOptions) -> Result<Self, OpenError> {
         let no_node = || OpenError::NoNode {
             dir: dir.to_owned(),
         };
-        // Opened, these would become a new node.
+        // Opening such a directory would create a new node in it.
         if !dir.join("FORMAT").exists() || !dir.join("log").exists() || is_being_rebuilt(dir) {
             return Err(no_node());
         }
@@ -68,43 +68,46 @@ impl OfflineReplica {
         })
     }
 
-    /// Who it is.
     pub fn identity(&self) -> &StoredIdentity {
         &self.store.identity
     }
 
-    /// The last entry of its log.
+    /// Returns the position of the last entry in the log.
     pub fn last_position(&self) -> Position {
         self.last_position
     }
 
-    /// The newest membership that it has.
+    /// Returns the latest membership in the log or the state, whether committed or not.
     pub fn membership(&self) -> &Membership {
         &self.loaded.membership
     }
 
-    /// What it has of the state.
+    /// Returns the state machine after the whole log was applied.
     pub fn machine(&self) -> &Machine {
         &self.loaded.machine
     }
 
-    /// Why its state must not be relied upon, if a note in the folder says so.
+    /// Returns the reason if the directory is quarantined, in which case its state may be wrong.
     pub fn quarantine_reason(&self) -> Option<&str> {
         self.store.quarantine_reason.as_deref()
     }
 
-    /// Whether it is quarantined because it has committed entries that its cluster has lost.
+    /// Whether the node is quarantined because it has committed entries that its cluster has lost.
     pub fn is_ahead(&self) -> bool {
         Quarantine::is_ahead(&self.dir)
     }
 
-    /// Makes it the only member of a new cluster, which has all that this node has, and assigns no ID that the old
-    /// cluster may have assigned. As after a restore, it has the feature level of this release. One write: a process
-    /// that ends before it has changed nothing, and one that ends after it leaves [`Self::finish_recovery`] to do.
+    /// Makes this node the only member of a new cluster, and returns that cluster's ID.
+    ///
+    /// The new cluster commits all of the node's entries, and skips the job IDs that the old cluster may have assigned.
+    /// As after a restore, it has the feature level of this release.
+    ///
+    /// The change is one atomic write to the log, after which the quarantine is lifted. If the process ends between the
+    /// two, [`Self::finish_recovery`] completes the recovery.
     ///
     /// # Errors
     ///
-    /// What the disk said. It may have happened then.
+    /// An I/O error, after which the change may or may not have taken effect.
     pub fn force_new_cluster(self) -> io::Result<ClusterId> {
         let node_id = self.store.identity.node;
         let current_member = self.loaded.membership.members.get(&node_id);
@@ -125,7 +128,7 @@ impl OfflineReplica {
             members: BTreeMap::from([(node_id, member)]),
         };
         let entry = Entry::from_membership(position, &membership).map_err(codec::invalid_data)?;
-        // Nodes that join later may replay the log, so the change has to be an entry.
+        // Nodes that join later may replay the log, so the new level and the ID gap have to be an entry.
         let last_position = Position {
             index: position.index + 1,
             ..position
@@ -155,11 +158,8 @@ impl OfflineReplica {
         Ok(cluster)
     }
 
-    /// Completes a [`Self::go_on_alone`] whose process ended after the write. Does nothing once the node has run.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Lifts the quarantine if the log still ends with the write of [`Self::force_new_cluster`]. Does nothing once the
+    /// node has run.
     pub fn finish_recovery(&self) -> io::Result<()> {
         let membership = self.membership();
         let is_last_write = membership.position.is_some_and(|position| {
@@ -181,7 +181,7 @@ impl OfflineReplica {
     }
 }
 
-/// Applies what the log has and the state has not.
+/// Applies all log entries after the state's applied index.
 fn replay(engine: &dyn LogEngine, loaded: &mut LoadedState) -> io::Result<()> {
     loop {
         let next = loaded.applied.map_or(0, |applied| applied.index + 1);

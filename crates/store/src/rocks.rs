@@ -1,26 +1,26 @@
-//! What is the same for every instance of RocksDB.
+//! The basic options of every RocksDB database that a node opens, and the conversion of RocksDB's errors.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
 
 use rocksdb::{BoundColumnFamily, DB, Error, ErrorKind, InfoLogger, LogLevel, Options};
 
-/// The first damage, or full disk, that an instance has met in the background; nothing else tells of
-/// which kind a background error was.
+/// The first corruption or out-of-space error that RocksDB has logged. RocksDB otherwise exposes only the number of
+/// background errors, not their kind.
 #[derive(Clone, Default)]
 pub(crate) struct BackgroundError(Arc<OnceLock<String>>);
 
 impl BackgroundError {
     fn observe_log_line(&self, line: &str) {
         if line.contains("Corruption: ") || line.contains("No space left on device") {
-            // The first one is the cause of all others.
+            // Later errors are usually consequences of the first.
             let _ = self.0.set(line.to_owned());
         }
     }
 }
 
-/// Options of an instance that writes nothing while nothing is asked of it: no periodic dumps, no
-/// info log of its own (warnings go to ours).
+/// Returns options under which an idle database writes nothing: it dumps no statistics and has no log file of its own.
+/// Its messages go to `tracing` instead.
 pub(crate) fn instance_options() -> (Options, BackgroundError) {
     let background_error = BackgroundError::default();
     let observer = background_error.clone();
@@ -40,7 +40,7 @@ pub(crate) fn instance_options() -> (Options, BackgroundError) {
                     tracing::error!(line, "RocksDB");
                 }
                 LogLevel::Warn => tracing::warn!(line, "RocksDB"),
-                // A thousand lines of options at each start.
+                // RocksDB logs a thousand lines of options whenever it opens a database.
                 LogLevel::Debug | LogLevel::Info | LogLevel::Header => {
                     tracing::trace!(line, "RocksDB")
                 }
@@ -50,13 +50,14 @@ pub(crate) fn instance_options() -> (Options, BackgroundError) {
     (options, background_error)
 }
 
-/// A family that the instance was opened with.
+/// Returns the handle of an open column family.
 pub(crate) fn family<'a>(db: &'a DB, name: &str) -> io::Result<Arc<BoundColumnFamily<'a>>> {
     db.cf_handle(name)
         .ok_or_else(|| io::Error::other(format!("RocksDB has no column family {name}")))
 }
 
-/// A flush or compaction that failed in the background shows nowhere else until it is too late.
+/// Returns an error if a background flush or compaction has failed. RocksDB would otherwise report that only much
+/// later.
 pub(crate) fn check_health(db: &DB, background_error: &BackgroundError) -> io::Result<()> {
     match db.property_int_value(rocksdb::properties::BACKGROUND_ERRORS) {
         Ok(None | Some(0)) => Ok(()),
@@ -73,8 +74,8 @@ pub(crate) fn check_health(db: &DB, background_error: &BackgroundError) -> io::R
     }
 }
 
-/// Why an instance that should be there can't be opened. Files that are missing, families that it
-/// does not know of, and what the disk can't read any more are damage as well.
+/// Converts an error from opening a database that should exist. Missing files, unexpected column families and
+/// unreadable files count as damage, as corruption does.
 pub(crate) fn open_error(error: Error) -> io::Error {
     let unreadable = ["No such file or directory", "Input/output error"];
     let is_damage = match error.kind() {
@@ -88,7 +89,7 @@ pub(crate) fn open_error(error: Error) -> io::Error {
     }
 }
 
-/// RocksDB's words, with a kind that the caller may branch on.
+/// Converts a RocksDB error, keeping its message. Corruption becomes `InvalidData`, and a full disk `StorageFull`.
 pub(crate) fn io_error(error: Error) -> io::Error {
     let kind = match error.kind() {
         ErrorKind::Corruption => io::ErrorKind::InvalidData,

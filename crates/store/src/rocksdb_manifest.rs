@@ -1,25 +1,30 @@
-//! Whether the manifest of a RocksDB instance ends where it was cut off, or where it was damaged.
-//! (Its write-ahead logs are empty: the state is written without.)
+//! Checks RocksDB's MANIFEST before RocksDB opens it, to distinguish a torn write from damage.
 //!
-//! RocksDB takes a record whose length reaches beyond the end of the file for one that a crash cut
-//! off, and drops it with all that follows; one damaged bit of a length is enough for that, and so
-//! is one of a type ("a record of a recycled file" ends a journal, too). What is dropped may be the
-//! word that a table exists. So the manifest is read here first, strictly: behind a record that was
-//! cut off there is nothing, and it itself is nowhere whole (faults 32, 33).
+//! **This module parses a private file format of RocksDB, so each RocksDB upgrade has to recheck it.** Compare it with
+//! `db/log_format.h`, `db/log_writer.cc` and `db/version_edit.cc` of the new version, and run this module's tests.
 //!
-//! A power cut leaves more than cut-off ends: a disk writes the pages of a batch in an order of its
-//! own, so of a batch that was never synced the end may be there and the beginning not, and RocksDB
-//! refuses that as damage (fault 31). It can be told from damage: each batch is synced before the
-//! next one is written, so only the last batch can be so, and no later one begins behind it; and
-//! what was not written is zero by whole sectors, which no flipped bit makes of it. Such a batch
-//! was never relied upon, and is cut off here.
+//! The MANIFEST lists the database's table files as a sequence of *edits*, each stored in one or more checksummed
+//! records. RocksDB syncs each *batch* of edits before it writes the next. The state uses no write-ahead log, so this
+//! is the only such file to check. RocksDB's own recovery is inadequate in two cases:
 //!
-//! A flush is a batch of one record for each family, so what follows a hole may be whole records of
-//! the same batch; they say so ([`edit::following`]), counting down. (Compactions that end at one
-//! moment may share a sync and don't say so; a hole in these is taken for damage.) That the hole holds nothing of
-//! the batch before as well can't be seen. If it did, a disk would have lost a whole sector that was
-//! synced; then the state is older than the log begins, or tables that it names are gone, and
-//! either is found when they are opened.
+//! - It takes a record whose length reaches beyond the end of the file for one that a crash truncated, and silently
+//!   drops it and all later records. One flipped bit in a length or a type is enough for that, and the dropped edits
+//!   may be the only reference to a table. This module reports damage if a valid record follows, or if the record
+//!   itself is valid apart from its header (faults 32 and 33).
+//! - It rejects a batch whose end reached the disk but whose start did not, although a power failure can cause this
+//!   (fault 31). This module recognizes such a *torn* batch: no later batch follows it, and its *holes* are whole
+//!   sectors of zeros, which a flipped bit cannot produce. Nothing depended on that batch, so the file is truncated
+//!   where the first invalid record starts.
+//!
+//! An atomic flush is one batch with an edit for each column family, so valid records of the same batch can follow a
+//! hole. They are recognized because each counts the edits that remain ([`version_edit::remaining_in_group`]).
+//!
+//! Limitations:
+//! - Compactions that finish together may share a sync without such a count. A hole in their batch is reported as
+//!   damage.
+//! - A hole could also cover the end of the previous batch, if the disk lost a sector that was synced. That is not
+//!   detected here. The state is then older than the start of the log, or refers to deleted tables, and opening the
+//!   store detects both.
 
 #[cfg(test)]
 mod tests;
@@ -31,22 +36,21 @@ use std::path::Path;
 
 use crate::codec;
 
-/// A record never lies in two of these.
+/// The MANIFEST consists of blocks of this size. A record never crosses a block boundary; a longer edit is split into
+/// fragments.
 const BLOCK_BYTES: usize = 32 * 1024;
-/// Checksum, length, type.
+/// A record's header consists of a checksum (4 bytes), a length (2) and a type (1).
 const HEADER_BYTES: usize = 7;
 
-/// A disk writes this as a whole or not at all.
+/// The unit that a disk is assumed to write atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// Looks at the manifest of the RocksDB instance in `dir`; fine if there is none. Its last batch is
-/// cut off if a power cut left it with holes; nothing else is changed, and nothing at all if there
-/// is damage.
+/// Checks the MANIFEST of the RocksDB database in `dir`, if there is one, and truncates a torn last batch. A damaged
+/// file is left unchanged.
 ///
 /// # Errors
 ///
-/// `InvalidData` if it is damaged, or is not there although `CURRENT` names it; else what the disk
-/// said.
+/// `InvalidData` if `CURRENT` is invalid, or the MANIFEST that it names is damaged or missing.
 pub(crate) fn check_and_repair(dir: &Path) -> io::Result<()> {
     let name = match fs::read_to_string(dir.join("CURRENT")) {
         Ok(text) => text,
@@ -92,14 +96,14 @@ fn is_numbered(number: Option<&str>) -> bool {
     })
 }
 
-/// How a journal ends.
+/// What follows the valid records at the start of a MANIFEST.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ManifestEnd {
-    /// With a whole record, or with one that was cut off: RocksDB finds the end.
+    /// At most zeros or one invalid last record follow. RocksDB handles these cases by itself.
     Normal,
-    /// With a batch of which the disk wrote some pages and others not. Here it is to be cut off.
+    /// The last batch was written only in part. The file must be truncated at this offset.
     TornBatch(usize),
-    /// Here is something else.
+    /// The record at this offset is damaged.
     Damaged(usize),
 }
 
@@ -120,7 +124,8 @@ fn classify_end(manifest: &[u8]) -> ManifestEnd {
     }
     let rest = manifest.get(offset..).unwrap_or_default();
     if rest.iter().all(|byte| *byte == 0) {
-        // Room that was taken and not used; RocksDB takes it for damage where a batch should go on.
+        // The rest is unused, preallocated space. RocksDB rejects that only where it expects the next fragment of an
+        // edit.
         return match within_edit && !rest.is_empty() {
             true => ManifestEnd::TornBatch(offset),
             false => ManifestEnd::Normal,
@@ -145,11 +150,13 @@ fn classify_end(manifest: &[u8]) -> ManifestEnd {
     }
 }
 
-/// Whether what lies from `at` on is one batch with holes. It is one long record, or one record for
-/// each family that was flushed; behind a group of these `following` are still to come.
+/// Whether the bytes from `offset` to the end are a single batch with holes: either one fragmented edit, or the edits
+/// of one atomic flush.
+///
+/// `remaining` is the number of edits of an atomic flush that must still follow the last valid record, if any.
 fn is_torn_batch(manifest: &[u8], offset: usize, mut remaining: Option<u64>) -> bool {
     let mut holes = 0;
-    // Whether fragments may come of which the first one is lost.
+    // True after a hole, which may have contained the first fragment of the edit that continues next.
     let mut may_lack_first = false;
     let mut fragments: Option<Vec<u8>> = None;
     let mut position = offset;
@@ -162,7 +169,8 @@ fn is_torn_batch(manifest: &[u8], offset: usize, mut remaining: Option<u64>) -> 
             if has_zeroed_sector(manifest, position, next) {
                 holes += 1;
             } else if next < manifest.len() || holes == 0 {
-                // Not even cut off by the end of the file, behind a hole.
+                // Invalid bytes without a hole are accepted only at the end of the file, and only after an earlier
+                // hole.
                 return false;
             }
             if fragments.take().is_some() && remaining.is_none_or(|count| count == 0) {
@@ -190,7 +198,8 @@ fn is_torn_batch(manifest: &[u8], offset: usize, mut remaining: Option<u64>) -> 
             _ => Some(payload.to_vec()),
         };
         if let Some(edit_bytes) = edit_bytes {
-            // A later batch would be proof that this one was synced.
+            // An edit that does not continue the countdown belongs to a later batch, which proves that this one was
+            // synced.
             match version_edit::remaining_in_group(&edit_bytes) {
                 Some(count) if remaining.is_none_or(|previous| count < previous) => {
                     remaining = Some(count);
@@ -201,12 +210,12 @@ fn is_torn_batch(manifest: &[u8], offset: usize, mut remaining: Option<u64>) -> 
         may_lack_first = may_lack_first && record_type(manifest, position) == MIDDLE;
         position = skip_trailer(end_of_record);
     }
-    // One that is cut off may be of a later batch, unless more of this one is to come.
+    // An unfinished edit at the end may belong to a later batch, unless this batch still expects edits.
     holes > 0 && (fragments.is_none() || remaining.is_some_and(|count| count > 0))
 }
 
-/// Whether a sector between `from` and `end` is zero; of the first one, what begins at `from`. The
-/// last one counts if nothing whole begins in it.
+/// Whether a sector between `start` and `end` contains only zeros. The first sector is checked from `start` on. A
+/// partial last sector is checked only if the file ends there.
 fn has_zeroed_sector(manifest: &[u8], start: usize, end: usize) -> bool {
     let mut offset = start;
     while offset < end {
@@ -215,7 +224,7 @@ fn has_zeroed_sector(manifest: &[u8], start: usize, end: usize) -> bool {
             return false;
         }
         let sector = manifest.get(offset..next.min(end)).unwrap_or_default();
-        // A few zeros are nothing special.
+        // A run of zeros that is shorter than a header can occur in valid data.
         if sector.len() >= HEADER_BYTES && sector.iter().all(|byte| *byte == 0) {
             return true;
         }
@@ -224,11 +233,12 @@ fn has_zeroed_sector(manifest: &[u8], start: usize, end: usize) -> bool {
     false
 }
 
+/// The record types of the fragments of an edit that spans several blocks.
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
 
-/// Of a record that is there.
+/// Returns the type of the record at `offset`, which the caller has validated.
 fn record_type(manifest: &[u8], offset: usize) -> u8 {
     manifest
         .get(offset + HEADER_BYTES - 1)
@@ -236,7 +246,7 @@ fn record_type(manifest: &[u8], offset: usize) -> u8 {
         .unwrap_or_default()
 }
 
-/// Too little room for a header at the end of a block is left empty.
+/// Skips the padding at the end of a block if it is too short for a header.
 fn skip_trailer(offset: usize) -> usize {
     let remaining = BLOCK_BYTES - offset % BLOCK_BYTES;
     if remaining < HEADER_BYTES {
@@ -246,11 +256,11 @@ fn skip_trailer(offset: usize) -> usize {
     }
 }
 
-/// The end of the whole record at `at`, if there is one.
+/// Returns the end of the record at `offset`, or `None` if no complete record with a valid checksum starts there.
 fn valid_record_end(manifest: &[u8], offset: usize) -> Option<usize> {
     let header: &[u8; HEADER_BYTES] = manifest.get(offset..)?.first_chunk()?;
     let [a, b, c, d, low, high, kind] = *header;
-    // Those that are written by an instance which does not use old files again.
+    // These are the types that RocksDB writes when it does not recycle log files.
     if !matches!(kind, 1..=4 | 9 | 10 | 130) {
         return None;
     }
@@ -262,7 +272,8 @@ fn valid_record_end(manifest: &[u8], offset: usize) -> Option<usize> {
     (u32::from_le_bytes([a, b, c, d]) == mask_checksum(checksum)).then_some(end)
 }
 
-/// Whether the record at `at` is all there but for what its header says of its length or type.
+/// Whether the checksum of the record at `offset` matches for some length and type. If so, the record is complete and
+/// only its header is damaged.
 fn is_valid_except_for_header(manifest: &[u8], offset: usize) -> bool {
     let Some(&[a, b, c, d, ..]) = manifest
         .get(offset..)
@@ -283,7 +294,7 @@ fn is_valid_except_for_header(manifest: &[u8], offset: usize) -> bool {
     })
 }
 
-/// RocksDB stores sums so that a sum over bytes with sums in them is of use.
+/// Masks a CRC as RocksDB does, because a plain CRC of data that contains CRCs is weak.
 fn mask_checksum(checksum: u32) -> u32 {
     checksum.rotate_right(15).wrapping_add(0xa282_ead8)
 }

@@ -1,3 +1,5 @@
+//! Opens a data directory: locks it, recovers the log and the state, and checks that they match.
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,40 +13,38 @@ use crate::state::{CurrentFile, RocksStateStore};
 use crate::watermarks::Watermarks;
 use crate::{OpenError, Quarantine, QuarantineKind, StoreOptions, permissions, quarantine};
 
-/// A node's data folder.
+/// The entry point for opening a node's data directory.
 pub struct Store;
 
-/// An open data folder. It is locked as long as this lives.
+/// The parts of an open data directory.
 pub struct OpenStore {
-    /// Who the node is.
+    /// The node's identity at the time of opening.
     pub identity: StoredIdentity,
-    /// The raft log.
     pub log: LogStore,
-    /// The mirror of the machine.
+    /// The state machine's copy in RocksDB.
     pub state: Arc<RocksStateStore>,
-    /// Changes who the node is.
+    /// Reads and updates the current identity.
     pub identity_store: IdentityStore,
-    /// Why the state must not be relied upon, if a note in the folder says so.
+    /// The reason, if the directory is quarantined but may still be opened. Its state must not be trusted then.
     pub quarantine_reason: Option<String>,
-    /// Keeps everybody else out. Dropped last of what is in here.
+    /// Keeps other processes out of the directory. As the last field, it is dropped last.
     pub lock: StoreLock,
 }
 
-/// Keeps other processes out of the data folder.
+/// Holds the data directory's lock until it is dropped.
 pub struct StoreLock {
     _lock: DirLock,
 }
 
 impl Store {
-    /// Opens the data folder `dir`, which is made if need be: locks it, checks its format, reads
-    /// the log back (all of it, each entry's checksum), opens the state. Blocks for about a second
-    /// per GiB of log. A rebuilding that was interrupted is brought to its end first.
+    /// Opens the data directory `dir`, creating it if necessary. A pending rebuild is completed first.
+    ///
+    /// This reads and verifies the whole log, which blocks for about a second per GiB.
     ///
     /// # Errors
     ///
-    /// [`OpenError`]: in use, of a newer format, quarantined because it was damaged before,
-    /// damaged (then it is quarantined from now on), or refused by the file system. Nothing else
-    /// was changed then.
+    /// Among others, the directory may be in use, have an unsupported format, or be quarantined. If the log or the
+    /// state turns out to be damaged, this call quarantines the directory.
     pub fn open(dir: &Path, options: StoreOptions) -> Result<OpenStore, OpenError> {
         if let Ok(Some(quarantine)) = Quarantine::read(dir)
             && quarantine.kind == QuarantineKind::Ahead
@@ -57,8 +57,8 @@ impl Store {
         Self::open_with(dir, options, |engine| engine)
     }
 
-    /// As [`Store::open`], with the log's engine wrapped: tests put faults between. It also opens a node that is
-    /// [`QuarantineKind::Ahead`], which must not take part in its cluster.
+    /// Like [`Store::open`], but passes the log engine through `wrap`, which tests use to inject faults. It also opens
+    /// a node that is [`QuarantineKind::Ahead`], which must not participate in its cluster.
     pub(crate) fn open_with(
         dir: &Path,
         options: StoreOptions,
@@ -96,8 +96,8 @@ impl Store {
         let engine = SegmentLog::open(&dir.join("log"), &options.log).map_err(log_error)?;
         let is_new = IdentityStore::is_new(&engine).map_err(log_error)?;
         if is_new && dir.join("state/CURRENT").exists() {
-            // The state is made after the first write of the log. An empty log beside it would be
-            // a node that has forgotten its votes.
+            // The state is created after the identity is written to the log. A state without an identity therefore
+            // means that the log was lost, and with it the node's votes.
             return Err(OpenError::LogDamaged {
                 dir: dir.to_owned(),
                 detail: "it is empty although a state exists".to_owned(),
@@ -143,7 +143,8 @@ impl Store {
     }
 }
 
-/// What a note in the folder says; `Some` if it may be opened all the same.
+/// Fails if a quarantine forbids opening the directory, and returns the reason of one that allows it. Completes a
+/// pending rebuild.
 fn check_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
     let io_error = |source| OpenError::Io {
         action: "cannot read the quarantine file in",
@@ -170,15 +171,15 @@ fn check_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
     }
 }
 
-/// So that the next start does not try its luck with it.
+/// Quarantines the directory, so that a restart does not use the damaged data.
 fn quarantine_as_damaged(dir: &Path, reason: String) {
     if let Err(error) = Quarantine::damaged(reason).write(dir) {
-        // The next start finds the damage again.
+        // The next start will detect the damage again.
         tracing::error!(%error, "cannot record the quarantine");
     }
 }
 
-/// Which half of the folder something is wrong with.
+/// Identifies the part of the store to which an error refers.
 enum StorePart {
     Log,
     State,
@@ -200,9 +201,10 @@ fn to_open_error(dir: &Path, action: &'static str, error: io::Error, part: Store
     }
 }
 
-/// The state is never written beyond the log on disk, and the log is never purged beyond the state.
-/// If that is not so something is lost that this node has acknowledged; to go on would be to vote
-/// with a gap (faults 33, 37).
+/// Checks that the state's applied index lies between the log's purge point and its last entry. Otherwise the node has
+/// lost data that it acknowledged, and must not vote (faults 33 and 37).
+///
+/// An installed snapshot is the exception: it may be ahead of the log, which is purged only afterwards.
 fn check_log_matches_state(
     log: &LogStore,
     state: &RocksStateStore,

@@ -1,5 +1,4 @@
-//! Changes what lies in a folder behind its node's back, as no flipped bit does it. For tests; no
-//! product build has it.
+//! Modifies the data directory of a stopped node in ways that flipping bits cannot. Only tests enable this feature.
 
 use std::io;
 use std::path::Path;
@@ -18,24 +17,25 @@ const FAMILIES: [&str; 7] = [
 ];
 const ROW_FAMILIES: [&str; 5] = ["tubes", "origins", "jobs", "waits", "default"];
 
-/// Leaves in the log of the stopped node in `dir` what a power cut leaves of a write that was never
-/// acknowledged: of its sectors those that are true.
+/// Adds a torn write, as a power failure leaves it, to the log of the stopped node in `dir`. `written` says for each
+/// sector of the write whether it reached the disk.
 ///
 /// # Errors
 ///
-/// The folder is in use, its log has no room for so many sectors, or the disk's.
+/// The directory is in use, no segment has space for that many sectors, or an I/O error occurred.
 pub fn inject_torn_write(dir: &Path, written: &[bool]) -> io::Result<()> {
     let _lock = data_dir::lock(dir).map_err(io::Error::other)?;
     crate::log::inject_torn_write(&dir.join("log"), written)
 }
 
-/// With good checksums and a good digest, so that only a comparison with other replicas can find
-/// it: makes the first job in the state of the stopped node in `dir` more or less urgent; returns its
-/// id. The log is left alone.
+/// Changes the priority of the first job in the stored state of the stopped node in `dir`, and returns the job's ID.
+/// The log is unchanged.
+///
+/// Checksums and the stored digest remain valid, so only a comparison with other replicas can detect the change.
 ///
 /// # Errors
 ///
-/// The folder is in use or holds no job, or the disk's.
+/// The directory is in use, its state has no job, or an I/O error occurred.
 pub fn corrupt_job_priority(dir: &Path) -> io::Result<u64> {
     let _lock = data_dir::lock(dir).map_err(io::Error::other)?;
     let state = dir.join("state");
@@ -71,7 +71,7 @@ pub fn corrupt_job_priority(dir: &Path) -> io::Result<u64> {
     .map_err(rocks::io_error)?;
     db.put_cf(meta, "digest", machine.digest().to_be_bytes())
         .map_err(rocks::io_error)?;
-    // The node opens it without a write-ahead log.
+    // The node uses no write-ahead log, so the change must be in the table files.
     for name in FAMILIES {
         db.flush_cf(&rocks::family(&db, name)?)
             .map_err(rocks::io_error)?;

@@ -1,32 +1,38 @@
+//! The two indexes that keep the log and the stored state consistent across a power failure.
+//!
+//! - The log publishes its *synced* index. The state's writer waits for it, so the stored state never gets ahead of the
+//!   log on disk (design 10.2).
+//! - The state publishes its *durable* index. The log refuses to purge beyond it, so a restart can replay all that the
+//!   state lacks (design 10.3).
+//!
+//! [`Watermarks`] also tracks the approximate size of the log, which determines when to flush, snapshot and purge.
+
 use std::collections::VecDeque;
 
 use parking_lot::{Condvar, Mutex};
 
-/// What the log and the mirror must know of each other, and nothing more: how far the log is on
-/// disk (a window may not be ahead of it), how far the mirror is durable (the log may not be
-/// purged beyond), and how many bytes of log lie between two indexes.
-///
-/// Source: design 10.2 and 10.3.
+/// The only data that the log and the stored state exchange while the node runs.
 pub(crate) struct Watermarks {
     state: Mutex<WatermarkState>,
     changed: Condvar,
 }
 
 struct WatermarkState {
-    /// Every index below is on disk.
+    /// The log is synced below this index.
     synced_end: u64,
-    /// Every index below is durable in the mirror, so that the log may forget it.
+    /// The stored state durably includes the entries below this index, so the log may purge them.
     durable_end: u64,
     offsets: LogOffsets,
 }
 
 impl Watermarks {
-    /// Nothing is on disk yet.
+    /// Starts with nothing synced and nothing durable.
     pub(crate) fn new() -> Self {
         Self::with_ends(0, 0)
     }
 
-    /// Holds nothing back: for a log and a mirror that have nothing to do with each other.
+    /// Returns watermarks that never block a write or a purge, for tests in which the log and the state are
+    /// independent.
     #[cfg(test)]
     pub(crate) fn unrestricted() -> Self {
         Self::with_ends(u64::MAX, u64::MAX)
@@ -43,7 +49,7 @@ impl Watermarks {
         }
     }
 
-    /// The log is on disk up to and including `index`; it may also have moved back, by truncation.
+    /// Records that the log is synced up to and including `index`. A truncation lowers this index.
     pub(crate) fn set_synced(&self, index: Option<u64>) {
         let mut state = self.state.lock();
         if state.synced_end != u64::MAX {
@@ -52,13 +58,13 @@ impl Watermarks {
         self.changed.notify_all();
     }
 
-    /// The newest index on disk.
+    /// Returns the last index that is synced.
     pub(crate) fn synced_index(&self) -> Option<u64> {
         self.state.lock().synced_end.checked_sub(1)
     }
 
-    /// Blocks until the log is on disk up to `index`; false if `stop` said so before. Whoever
-    /// makes `stop` true calls [`Gate::wake`].
+    /// Blocks until the log is synced up to `index`. Returns false if `should_stop` returns true. Code that changes its
+    /// result must then call [`Watermarks::wake`].
     pub(crate) fn wait_synced(&self, index: u64, should_stop: impl Fn() -> bool) -> bool {
         let mut state = self.state.lock();
         while state.synced_end < index_after(Some(index)) {
@@ -70,20 +76,20 @@ impl Watermarks {
         !should_stop()
     }
 
-    /// Lets those who wait look at their `stop`.
+    /// Makes the threads in [`Self::wait_synced`] check `should_stop` again.
     pub(crate) fn wake(&self) {
-        // Under the lock, or one who has just looked and not yet begun to wait would miss it.
+        // Without the lock, a thread that has checked its condition but is not waiting yet would miss the notification.
         let _state = self.state.lock();
         self.changed.notify_all();
     }
 
-    /// The mirror is durable up to `index`.
+    /// Records that the stored state is durable up to and including `index`.
     pub(crate) fn raise_durable(&self, index: u64) {
         let mut state = self.state.lock();
         state.durable_end = state.durable_end.max(index_after(Some(index)));
     }
 
-    /// Whether the log may forget everything up to `index`.
+    /// Whether the log may purge all entries up to and including `index`.
     pub(crate) fn may_purge(&self, index: u64) -> bool {
         index < self.state.lock().durable_end
     }
@@ -101,38 +107,39 @@ impl Watermarks {
         self.state.lock().offsets.purge(up_to);
     }
 
-    /// Bytes of log behind `index`, up to a mark too many.
+    /// Returns the approximate size of the entries after `index`. It may include up to one mark interval of earlier
+    /// entries.
     pub(crate) fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.state.lock().offsets.bytes_after(index)
     }
 
-    /// Bytes of log held.
+    /// Returns the approximate size of the whole log.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.state.lock().offsets.retained_bytes()
     }
 
-    /// The greatest index behind which at least `bytes` of log are left, if there is one.
+    /// Returns the highest marked index up to which the log can be purged while keeping at least `bytes` of it.
     pub(crate) fn index_keeping(&self, bytes: u64) -> Option<u64> {
         self.state.lock().offsets.index_keeping(bytes)
     }
 }
 
-/// What an entry counts at least, in bytes: alone in a write it takes a sector, however small it is.
-/// A log of small entries would be several times as large as it is meant to be before it is purged.
+/// The minimum size that is counted for an entry, because an entry that is written alone takes a whole sector.
+/// Otherwise a log of small entries would reach several times its intended size before it is purged.
 const ENTRY_BYTES_MIN: usize = 512;
 
 fn index_after(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index.saturating_add(1))
 }
 
-/// How many bytes of log lie before some indexes: one mark a MiB, so that it stays small.
+/// Maps log indexes to cumulative sizes. It keeps only about one *mark* per MiB, so it is small and approximate.
 #[derive(Default)]
 struct LogOffsets {
-    /// (index, bytes of all entries up to and including it), both ascending.
+    /// Pairs of an index and the total size of the entries up to and including it, in ascending order.
     marks: VecDeque<(u64, u64)>,
-    /// Bytes of all entries ever appended and not truncated.
+    /// The size of all entries that were appended and not truncated, including the purged ones.
     total_bytes: u64,
-    /// Bytes of all purged ones.
+    /// The cumulative size at the last mark that was purged.
     purged_bytes: u64,
 }
 

@@ -1,3 +1,5 @@
+//! Parses and validates the files in a TLS directory: the certificate chain, its private key and the trusted CAs.
+
 use std::{path::Path, sync::Arc};
 
 use rustls::{
@@ -11,14 +13,14 @@ use rustls::{
 
 use crate::{describe, normalize_pem};
 
-/// The certificate with those between it and its CA.
+/// The file with the certificate and any intermediate certificates.
 pub(crate) const CERTIFICATE_FILE: &str = "tls.crt";
-/// Its private key.
+/// The file with the certificate's private key.
 pub(crate) const KEY_FILE: &str = "tls.key";
-/// The CAs from which others' certificates come.
+/// The file with the CAs that are trusted to issue the other side's certificate.
 pub(crate) const CA_FILE: &str = "ca.crt";
 
-/// What ciphers there are; the only place that names the provider.
+/// Returns the cryptography provider for all TLS configurations.
 #[expect(
     deprecated,
     reason = "it lacks key exchange that outlives quantum computers; aws-lc is fifteen times its size"
@@ -27,23 +29,24 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// A certificate with its key.
+/// A certificate chain with its private key.
 #[derive(Debug)]
 pub(crate) struct CertifiedPair {
     pub key: Arc<CertifiedKey>,
-    /// When the first of its certificates expires, in seconds since 1970.
+    /// The earliest expiry of a certificate in the chain, in Unix seconds.
     pub expires_at: i64,
 }
 
-/// The CAs that others' certificates may come from.
+/// The CAs that are trusted to issue the other side's certificate.
 #[derive(Debug)]
 pub(crate) struct TrustedCas {
     pub roots: Arc<RootCertStore>,
-    /// When the first of them expires, in seconds since 1970.
+    /// The earliest expiry of one of the CAs, in Unix seconds.
     pub expires_at: i64,
 }
 
-/// A certificate and its key out of two files of `folder`.
+/// Parses the contents of the certificate and key files, and checks that the key matches one of the certificates. `dir`
+/// is used only in error messages.
 pub(crate) fn parse_pair(
     dir: &Path,
     certificate: &[u8],
@@ -77,7 +80,8 @@ pub(crate) fn parse_pair(
     };
     let leaf_index = chain.iter().position(matches_key);
     let leaf_index = leaf_index.ok_or_else(|| {
-        // The key of such a certificate cannot be compared.
+        // rustls cannot compare the key of a certificate below X.509 version 3. Report that cause instead of a
+        // mismatch.
         if chain.iter().any(describe::is_old_version) {
             return format!(
                 "the certificate in {} {}",
@@ -102,7 +106,7 @@ pub(crate) fn parse_pair(
     })
 }
 
-/// The CAs in a file of `folder`.
+/// Parses the contents of the CA file. `dir` is used only in error messages.
 pub(crate) fn parse_cas(dir: &Path, file: &[u8]) -> Result<TrustedCas, String> {
     let path = dir.join(CA_FILE);
     let mut roots = RootCertStore::empty();
@@ -136,8 +140,8 @@ pub(crate) fn parse_certificates(
     Ok(parsed)
 }
 
-/// Number `own` first, behind each certificate its issuer's, and then whatever else there is: not every client looks for
-/// them.
+/// Orders a chain for the handshake: the certificate at `leaf_index`, then each certificate's issuer, then any others.
+/// Some clients cannot handle a chain that is out of order.
 fn order_chain(
     mut rest: Vec<CertificateDer<'static>>,
     leaf_index: usize,
@@ -159,8 +163,10 @@ fn order_chain(
     chain
 }
 
-/// Whether `pair` comes from one of `authorities`, as those who are shown it will see it. An expired one does: that is said
-/// elsewhere, and no reason not to start.
+/// Verifies that `pair` was issued by one of `cas`, as a peer will when it connects.
+///
+/// A certificate outside its validity period passes, because that must not prevent a start. `PortMonitor` reports an
+/// expiry separately.
 pub(crate) fn verify_chain(pair: &CertifiedPair, cas: &TrustedCas) -> Result<(), String> {
     let Some((leaf, intermediates)) = pair.key.cert.split_first() else {
         return Err("no certificate found".to_owned());

@@ -15,7 +15,7 @@ use rustls::{
 
 use crate::{certificates::parse_certificates, crypto_provider, describe, outgoing};
 
-/// Performs a blocking handshake with `host`, trusting the CAs in the file `ca`, or by default those of the system.
+/// Performs a blocking handshake with `host`. It trusts the CAs in the file `ca`, or by default those of the system.
 pub fn connect_blocking(
     mut socket: TcpStream,
     host: &str,
@@ -47,7 +47,7 @@ fn config_with_ca(path: &Path) -> Result<ClientConfig, String> {
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// The cause and the remedy, if a client's connection failed because of TLS.
+/// Returns a message with the cause, and a remedy where one is known, if a client's connection failed because of TLS.
 pub fn handshake_failure(error: &io::Error) -> Option<String> {
     let reason = match error.get_ref()?.downcast_ref::<Error>()? {
         Error::InvalidCertificate(reason) => reason,
@@ -61,7 +61,7 @@ pub fn handshake_failure(error: &io::Error) -> Option<String> {
         CertificateError::BadSignature => {
             "is not signed by the trusted CA of that name; check --ca"
         }
-        // rustls reports these two only as opaque errors.
+        // rustls reports the next two cases only as opaque errors, so they are recognized by their debug text.
         other if format!("{other:?}").contains("CaUsedAsEndEntity") => {
             "is a CA certificate; create a self-signed one with basicConstraints=CA:FALSE"
         }

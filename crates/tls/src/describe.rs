@@ -1,4 +1,4 @@
-//! Certificates and what is wrong with them, in words for whoever reads a log.
+//! Reads fields of X.509 certificates, and describes certificates and TLS errors for log messages.
 
 use rustls::{AlertDescription, CertificateError, Error, pki_types::CertificateDer};
 use x509_parser::{
@@ -6,10 +6,11 @@ use x509_parser::{
     public_key::PublicKey,
 };
 
-/// Names of a certificate that a line of log has room for.
+/// The maximum number of a certificate's names that a log message lists.
 const LOGGED_NAMES_MAX: usize = 4;
 
-/// Completes a sentence about a certificate, such as one that `openssl x509 -req` issued without extensions.
+/// The end of an error message about an old X.509 version. `openssl x509 -req` can issue such a certificate if it is
+/// given no extensions.
 pub(crate) const OLD_VERSION_HINT: &str =
     "is not X.509 version 3; issue it again with a subjectAltName extension";
 
@@ -18,7 +19,7 @@ pub(crate) fn is_old_version(der: &CertificateDer<'_>) -> bool {
         .is_ok_and(|(_, certificate)| certificate.version() != X509Version::V3)
 }
 
-/// The size in bits of a certificate's key, if it is an RSA key.
+/// Returns the size of a certificate's key in bits, if it is an RSA key.
 pub(crate) fn rsa_bits(der: &CertificateDer<'_>) -> Option<usize> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     match certificate.public_key().parsed().ok()? {
@@ -27,7 +28,7 @@ pub(crate) fn rsa_bits(der: &CertificateDer<'_>) -> Option<usize> {
     }
 }
 
-/// For whom a certificate is, and who issued it.
+/// Describes a certificate by its issuer and its alternative names, or its subject if it has none.
 pub(crate) fn summary(der: &CertificateDer<'_>) -> String {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else {
         return "an unreadable certificate".to_owned();
@@ -76,7 +77,7 @@ fn display_name(name: &X509Name<'_>) -> String {
     }
 }
 
-/// From when to when a certificate is good, in seconds since 1970.
+/// Returns the start and end of a certificate's validity period, in Unix seconds.
 pub(crate) fn validity(der: &CertificateDer<'_>) -> Option<(i64, i64)> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let validity = certificate.validity();
@@ -86,7 +87,7 @@ pub(crate) fn validity(der: &CertificateDer<'_>) -> Option<(i64, i64)> {
     ))
 }
 
-/// Subject and issuer as they stand in a certificate.
+/// Returns the raw DER encodings of a certificate's subject and issuer.
 pub(crate) fn subject_and_issuer(der: &CertificateDer<'_>) -> Option<(Vec<u8>, Vec<u8>)> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     Some((
@@ -95,7 +96,7 @@ pub(crate) fn subject_and_issuer(der: &CertificateDer<'_>) -> Option<(Vec<u8>, V
     ))
 }
 
-/// A moment in seconds since 1970, as people write it.
+/// Formats a time in Unix seconds as a date.
 pub(crate) fn format_time(seconds: i64) -> String {
     match ASN1Time::from_timestamp(seconds) {
         Ok(time) => time.to_string(),
@@ -103,7 +104,7 @@ pub(crate) fn format_time(seconds: i64) -> String {
     }
 }
 
-/// Why `der` is not accepted.
+/// Explains why the certificate `der` was rejected with `error`.
 pub(crate) fn rejection_reason(der: &CertificateDer<'_>, error: &Error) -> String {
     let description = summary(der);
     let (not_before, not_after) = validity(der).unwrap_or_default();
@@ -144,8 +145,10 @@ pub(crate) fn rejection_reason(der: &CertificateDer<'_>, error: &Error) -> Strin
     }
 }
 
-/// Why a handshake failed, when it was not this side that refused a certificate; and whether the other side seems to know
-/// no TLS at all.
+/// Explains a failed handshake. The flag is true if the other side appears not to use TLS at all: it sent an invalid
+/// message, or the connection failed without a TLS error.
+///
+/// [`rejection_reason`] gives more detail if this side rejected a certificate.
 pub(crate) fn handshake_error(error: &std::io::Error) -> (String, bool) {
     let inner = error
         .get_ref()

@@ -1,4 +1,7 @@
-//! A thread for handshakes: a signature takes up to a millisecond, and after a node's death all of its clients come at once.
+//! Runs the TLS handshakes of clients on a separate, low-priority thread.
+//!
+//! A handshake's signature takes up to a millisecond, and all clients of a failed node reconnect at once. On the main
+//! runtime, that burst would delay Raft and the established connections.
 
 use std::{io, net::TcpStream as StdTcpStream, sync::Arc, thread};
 
@@ -11,28 +14,24 @@ use tokio::{
 
 use crate::{ServerTls, TlsSocket, stream::HANDSHAKE_TIMEOUT};
 
-/// Below everything that the cluster waits for.
+/// The niceness of the handshake thread, which gives it a lower priority than the work that the cluster depends on.
 const THREAD_NICENESS: i32 = 10;
 
-/// Handshakes under way at once; more clients wait to be accepted.
+/// The maximum number of concurrent handshakes. Further clients wait to be accepted.
 const HANDSHAKES_MAX: usize = 1_024;
 
-/// Answers the greetings of clients beside all other work. Clones are the same.
+/// Performs server-side TLS handshakes on a dedicated thread. Clones share the thread.
 #[derive(Clone, Debug)]
 pub struct HandshakePool {
     tls: ServerTls,
     runtime: Handle,
     permits: Arc<Semaphore>,
-    /// The thread ends when the last clone is gone.
+    /// The thread ends when the last clone drops this sender.
     _stop_on_drop: Arc<oneshot::Sender<()>>,
 }
 
 impl HandshakePool {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    ///
-    /// There is none to be had.
+    /// Starts the handshake thread. Fails if the thread or its runtime cannot be created.
     pub fn new(tls: ServerTls) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -40,7 +39,7 @@ impl HandshakePool {
         thread::Builder::new()
             .name("trellis-tls".to_owned())
             .spawn(move || {
-                // Where it may not be lowered it works all the same.
+                // Ignore a failure, because handshakes also work at normal priority.
                 let _ = rustix::process::nice(THREAD_NICENESS);
                 let _ = runtime.block_on(stopped);
             })?;
@@ -52,17 +51,14 @@ impl HandshakePool {
         })
     }
 
-    /// Waits until another handshake may begin.
+    /// Waits until fewer than the maximum number of handshakes are in progress. This does not reserve a slot.
     pub async fn wait_for_capacity(&self) {
-        // Fails only if it is closed, which nobody does.
+        // `acquire` fails only on a closed semaphore, and this one is never closed.
         drop(self.permits.acquire().await);
     }
 
-    /// Answers a client's greeting; the connection belongs to the caller's runtime again afterwards.
-    ///
-    /// # Errors
-    ///
-    /// Why there is no TLS with it, in words.
+    /// Performs the handshake on the pool's thread, then moves the connection back to the caller's runtime. An error is
+    /// a message for the log.
     pub async fn accept(&self, stream: TcpStream) -> Result<TlsSocket, String> {
         let to_message = |error: io::Error| error.to_string();
         let _permit = self.permits.acquire().await;
@@ -92,7 +88,8 @@ impl HandshakePool {
     }
 }
 
-/// The handshake would fail anyway, but with an error that does not point to the load balancer.
+/// Detects a PROXY protocol header of version 1 or 2. The handshake would fail anyway, but with an error that does not
+/// point to the load balancer.
 async fn starts_with_proxy_header(stream: &TcpStream) -> bool {
     let mut start = [0; 5];
     stream.peek(&mut start).await.is_ok() && matches!(&start, b"PROXY" | b"\r\n\r\n\0")

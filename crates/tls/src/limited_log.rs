@@ -1,3 +1,5 @@
+//! A rate-limited warning for events that clients can cause at will, such as refused connections.
+
 use std::{
     fmt,
     time::{Duration, Instant},
@@ -5,11 +7,11 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// At most one line a second about one thing.
+/// The minimum time between two lines from one [`RateLimitedLog`].
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 const REASON_CHARS_MAX: usize = 1_000;
 
-/// Says that something happens to connections, at most once a second, and how often it did.
+/// Logs a warning about connections at most once a second, with the number of occurrences since the previous line.
 #[derive(Debug)]
 pub struct RateLimitedLog {
     message: &'static str,
@@ -19,11 +21,12 @@ pub struct RateLimitedLog {
 #[derive(Debug, Default)]
 struct LogState {
     last_logged: Option<Instant>,
+    /// The number of occurrences since the last line was logged.
     unlogged: u64,
 }
 
 impl RateLimitedLog {
-    /// Nothing happened yet; `what` does.
+    /// Creates a log whose lines have the text `message`.
     pub fn new(message: &'static str) -> Self {
         Self {
             message,
@@ -31,7 +34,7 @@ impl RateLimitedLog {
         }
     }
 
-    /// It happened once more, because of `why`.
+    /// Counts one occurrence, and logs it with `reason` unless a line was logged within the last second.
     pub fn record(&self, reason: &dyn fmt::Display) {
         let mut state = self.state.lock();
         state.unlogged += 1;
@@ -49,7 +52,8 @@ impl RateLimitedLog {
     }
 }
 
-/// A reason may quote a client, which must not forge log lines, control a terminal or fill the log.
+/// Escapes control characters and truncates `text`. It may quote a client, which must not be able to forge log lines,
+/// control a terminal or fill the log.
 fn sanitize(text: &str) -> String {
     let escaped = |c: char| match c.is_control() {
         true => c.escape_default().to_string(),

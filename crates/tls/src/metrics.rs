@@ -1,3 +1,5 @@
+//! The TLS metrics of a listening port.
+
 use std::{
     path::Path,
     sync::{
@@ -9,37 +11,39 @@ use std::{
 
 use crate::{Reloadable, describe};
 
-/// How the certificates of one port are, and what became of handshakes there. Clones are the same.
+/// Tracks the certificate status and the handshake counts of one port. Clones share the counters.
 #[derive(Clone)]
 pub struct PortMonitor {
     port: &'static str,
+    /// Returns the earliest certificate expiry, and whether a reload has failed.
     certificate_status: Arc<dyn Fn() -> (i64, bool) + Send + Sync>,
     succeeded: Arc<AtomicU64>,
     failed: Arc<AtomicU64>,
 }
 
-/// The same at one moment, for metrics.
+/// The values of a [`PortMonitor`] at one point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PortMetrics {
-    /// `peers`, `admin`, `clients`.
+    /// The port's label, such as `peers`, `admin` or `clients`.
     pub port: &'static str,
-    /// When the first certificate in use expires, in seconds since 1970.
+    /// The earliest expiry of a loaded certificate, in Unix seconds.
     pub certificate_expiry: i64,
-    /// Whether the files on disk are no good, so that older ones are in use.
+    /// Whether the files on disk are invalid, so that an earlier version is still in use.
     pub reload_failed: bool,
-    /// Handshakes that came about.
+    /// The number of successful handshakes.
     pub succeeded: u64,
-    /// Those that did not.
+    /// The number of handshakes that ended with an error. Those abandoned after a timeout are not counted.
     pub failed: u64,
 }
 
-/// What was made of a folder's certificates.
+/// TLS material that contains certificates with an expiry.
 pub(crate) trait Expiring: Send + Sync + 'static {
-    /// When the first of them expires, in seconds since 1970.
+    /// Returns the earliest expiry of the certificates, in Unix seconds.
     fn expires_at(&self) -> i64;
 }
 
 impl PortMonitor {
+    /// Also logs an error if one of the certificates has already expired.
     pub(crate) fn new<T: Expiring>(
         port: &'static str,
         dir: &Path,
@@ -80,7 +84,6 @@ impl PortMonitor {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// As it is now.
     pub fn metrics(&self) -> PortMetrics {
         let (certificate_expiry, reload_failed) = (self.certificate_status)();
         PortMetrics {

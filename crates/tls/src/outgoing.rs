@@ -1,3 +1,5 @@
+//! TLS client configurations for connections to external servers, such as webhook receivers.
+
 use std::{env, fs, path::Path, sync::Arc};
 
 use rustls::{ClientConfig, RootCertStore};
@@ -5,12 +7,10 @@ use rustls_platform_verifier::Verifier;
 
 use crate::{certificates::parse_certificates, crypto_provider, self_signed::AllowSelfSigned};
 
-/// For a client of servers on the internet: their certificates come from an authority that this machine trusts (its
-/// `/etc/ssl/certs`, or the file that `SSL_CERT_FILE` names).
+/// Returns a configuration that trusts the system's CAs, from `/etc/ssl/certs` or the file that `SSL_CERT_FILE` names.
+/// A server may also present one of the certificates in that file as its own.
 ///
-/// # Errors
-///
-/// The machine trusts nobody.
+/// Fails if the system's certificates cannot be loaded, for example because it has none.
 pub fn outgoing() -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(&crypto_provider()))
         .with_safe_default_protocol_versions()
@@ -31,11 +31,7 @@ pub fn outgoing() -> Result<ClientConfig, String> {
         .with_no_client_auth())
 }
 
-/// A configuration that trusts no server, so that a machine without CA certificates can still send plain HTTP.
-///
-/// # Errors
-///
-/// The provider supports no safe protocol version.
+/// Returns a configuration that trusts no server, so that a machine without CA certificates can still send plain HTTP.
 pub fn outgoing_without_roots() -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(&crypto_provider()))
         .with_safe_default_protocol_versions()

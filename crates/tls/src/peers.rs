@@ -1,3 +1,10 @@
+//! Mutual TLS between the nodes of a cluster.
+//!
+//! Both sides use TLS 1.3 and present a certificate. It must be issued by a CA in `ca.crt` and be valid for server
+//! authentication, even on the connecting side, so that a worker's client certificate cannot act as a node. Each
+//! handshake uses the most recently loaded files, and sessions are never resumed, so a removed CA is rejected on new
+//! connections without a restart.
+
 use std::{
     fmt, io,
     path::{Path, PathBuf},
@@ -31,7 +38,7 @@ use crate::{
     metrics::Expiring,
 };
 
-/// TLS between equals: both sides show a certificate, and both look at the other's in the same way. Clones are the same.
+/// Performs handshakes on both incoming and outgoing connections between nodes. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
     material: Reloadable<TlsMaterial>,
@@ -39,6 +46,7 @@ pub struct PeerTls {
     monitor: PortMonitor,
 }
 
+/// The parsed contents of the TLS directory.
 #[derive(Debug)]
 struct TlsMaterial {
     pair: CertifiedPair,
@@ -51,12 +59,12 @@ impl Expiring for TlsMaterial {
     }
 }
 
-/// Why there is no TLS with somebody.
+/// The reason why a handshake with a peer failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandshakeError {
-    /// In words.
+    /// A message for the log.
     pub reason: String,
-    /// The other side seems to know no TLS at all.
+    /// Whether the other side appears not to use TLS at all.
     pub peer_is_plaintext: bool,
 }
 
@@ -67,12 +75,11 @@ impl fmt::Display for HandshakeError {
 }
 
 impl PeerTls {
-    /// Takes `tls.crt`, `tls.key` and `ca.crt` out of `folder`, now and whenever they change. With `names` the other side's
-    /// certificate must be valid for one of them; without, for the host that was called.
+    /// Loads `tls.crt`, `tls.key` and `ca.crt` from `dir`, and reloads them when they change. Fails if a file or one of
+    /// the `names` is invalid.
     ///
-    /// # Errors
-    ///
-    /// What is wrong with the files, or which name is none.
+    /// If `names` is not empty, the other side's certificate must be valid for one of them. Otherwise, the connecting
+    /// side checks it against the dialed host, and the accepting side checks no name.
     pub fn open(dir: PathBuf, allowed_names: &[String]) -> Result<Self, String> {
         let allowed_names = allowed_names
             .iter()
@@ -96,17 +103,15 @@ impl PeerTls {
         })
     }
 
-    /// For metrics.
+    /// Returns the source of the peer port's TLS metrics.
     pub fn monitor(&self) -> &PortMonitor {
         &self.monitor
     }
 
-    /// Greets whoever was called at `host`, a name or an address. Returns when the other side has accepted this one's
-    /// certificate: in TLS 1.3 that shows in the first thing it says, so it has to say something unasked.
+    /// Performs the client side of the handshake with the node at `host`, a DNS name or IP address.
     ///
-    /// # Errors
-    ///
-    /// Why not.
+    /// This returns once the other side has accepted this node's certificate. In TLS 1.3, only its first data shows
+    /// that, so the server must send first, as it does in HTTP/2.
     pub async fn connect<S>(&self, host: &str, stream: S) -> Result<TlsStream<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -129,7 +134,7 @@ impl PeerTls {
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(Arc::new(key));
         config.alpn_protocols = vec![ALPN_HTTP2.to_vec()];
-        // A CA that was taken away must not live on in old sessions.
+        // A resumed session would skip verification, and so outlive the removal of a CA.
         config.resumption = Resumption::disabled();
         let handshake = async {
             let mut stream = TlsConnector::from(Arc::new(config))
@@ -143,11 +148,7 @@ impl PeerTls {
         self.finish_handshake(handshake.await.map(TlsStream::from), &rejection)
     }
 
-    /// Answers whoever calls.
-    ///
-    /// # Errors
-    ///
-    /// Why not.
+    /// Performs the server side of the handshake with a connecting node.
     pub async fn accept<S>(&self, stream: S) -> Result<TlsStream<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -171,6 +172,7 @@ impl PeerTls {
         self.finish_handshake(result.map(TlsStream::from), &rejection)
     }
 
+    /// Returns a verifier for one handshake, and the cell in which it stores the reason for a rejection.
     fn verifier(&self) -> (Arc<PeerVerifier>, Arc<OnceLock<String>>) {
         let rejection = Arc::new(OnceLock::new());
         let verifier = PeerVerifier {
@@ -228,14 +230,14 @@ impl TlsMaterial {
     }
 }
 
-/// Looks at the other side's certificate. It must be good for a server, whoever called: so that of a worker, which comes
-/// from the same CA perhaps, makes no node.
+/// Verifies the other node's certificate. It must be valid for server authentication on both sides of a connection, so
+/// that a worker's client certificate from the same CA cannot act as a node.
 #[derive(Debug)]
 struct PeerVerifier {
     roots: Arc<RootCertStore>,
     allowed_names: Arc<[ServerName<'static>]>,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Why this handshake's certificate was refused, for the log; the other side is told less.
+    /// The reason why the certificate was rejected, for this node's log. The other side receives only a TLS alert.
     rejection: Arc<OnceLock<String>>,
 }
 
@@ -272,7 +274,7 @@ impl PeerVerifier {
             }
         };
         verify().inspect_err(|error| {
-            // Each handshake has its own.
+            // Each handshake has its own verifier, so the cell is still empty.
             let _ = self
                 .rejection
                 .set(describe::rejection_reason(end_entity, error));

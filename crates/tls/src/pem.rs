@@ -1,6 +1,7 @@
 //! Repairs PEM text that an editor, a YAML file or an environment variable has reformatted.
 
-/// Removes a byte order mark and indentation, converts UTF-16, and replaces a literal `\n` with a line break.
+/// Removes a byte order mark, indentation and blank lines, converts UTF-16, and replaces a literal `\n` or `\r` with a
+/// line break.
 pub fn normalize_pem(file: &[u8]) -> Vec<u8> {
     // PEM is ASCII, so UTF-16 differs only by its zero bytes and its byte order mark.
     let ascii = file.iter().filter(|byte| (1..0x80).contains(*byte));

@@ -1,3 +1,10 @@
+//! Reloads files such as certificates and tokens while the node runs.
+//!
+//! A thread rereads a set of files periodically, and parses them again if their contents have changed. If they are
+//! unreadable or invalid, the last valid value stays in use. That is expected for a short time, because a certificate
+//! and its key are not replaced atomically. The thread therefore retries more often, and reports an error only if the
+//! files stay invalid.
+
 use std::{
     fmt,
     fs::File,
@@ -11,15 +18,15 @@ use std::{
 use parking_lot::RwLock;
 use trellis_types::limits;
 
-/// How often the files are read. They are small, and whoever takes a right away wants to see it gone.
+/// How often the files are read. They are small, and the removal of a token or a CA should take effect soon.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// After a set that is no good: two files are not replaced at one moment.
+/// How often the files are read while they are invalid, which is usually because only some have been replaced so far.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// So long may a set be no good before that is an error.
+/// How long the files may be invalid before this is reported as an error.
 const INVALID_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// What was made of some files, and is made anew when they change. A set of files that is no good changes nothing: the
-/// last good one stays. Clones are the same.
+/// A value that is parsed from a set of files, and replaced when they change to other valid contents. Clones share the
+/// value.
 pub struct Reloadable<T>(Arc<Inner<T>>);
 
 struct Inner<T> {
@@ -29,12 +36,10 @@ struct Inner<T> {
 }
 
 impl<T: Send + Sync + 'static> Reloadable<T> {
-    /// Reads `files` and makes of them what `make` makes; `what` names it in the log. From then on a thread looks whether
-    /// they change, for as long as a clone of this is there.
+    /// Reads `files`, and passes their contents to `parse` in the same order. Fails if a file cannot be read or `parse`
+    /// fails.
     ///
-    /// # Errors
-    ///
-    /// A file that can't be read, or what `make` says.
+    /// A thread then polls the files until the last clone is dropped. `label` names them in log messages.
     pub fn new(
         label: &'static str,
         files: Vec<PathBuf>,
@@ -54,12 +59,13 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         Ok(reloadable)
     }
 
-    /// What the last good set of files says.
+    /// Returns the value from the latest valid version of the files.
     pub fn get(&self) -> Arc<T> {
         Arc::clone(&self.0.current.read())
     }
 
-    /// Why the files on disk are not what is in use; `None` if they are.
+    /// Returns the reason why the files on disk cannot be loaded. This is `None` if they are valid, or have been
+    /// invalid only for a short grace period.
     pub fn reload_error(&self) -> Option<String> {
         self.0.reload_error.read().clone()
     }

@@ -15,7 +15,8 @@ use rustls::{
 
 use crate::describe;
 
-/// Extends `inner` by the certificates in `trusted`.
+/// A verifier that accepts what `inner` accepts, and also a CA certificate in `trusted` if it is within its validity
+/// period and matches the server's name.
 #[derive(Debug)]
 pub(crate) struct AllowSelfSigned<V> {
     pub inner: V,

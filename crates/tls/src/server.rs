@@ -1,3 +1,5 @@
+//! Server-side TLS for the ports that clients connect to.
+
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -21,17 +23,17 @@ use crate::{
     metrics::Expiring,
 };
 
-/// What a port wants to see of its clients.
+/// Whether a port requires its clients to present a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientCertificates {
-    /// Nothing.
+    /// Clients are not asked for a certificate.
     #[default]
     None,
-    /// A certificate from a CA in `ca.crt`.
+    /// Clients must present a certificate that was issued by a CA in `ca.crt`.
     Required,
 }
 
-/// TLS for the clients of one port, 1.2 or 1.3. Clones are the same.
+/// Accepts TLS 1.2 and 1.3 connections on one port. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
     material: Reloadable<ServerTlsMaterial>,
@@ -39,6 +41,7 @@ pub struct ServerTls {
     failure_log: Arc<RateLimitedLog>,
 }
 
+/// The rustls configuration that was built from the TLS directory, and the earliest expiry of its certificates.
 struct ServerTlsMaterial {
     config: Arc<ServerConfig>,
     expires_at: i64,
@@ -51,12 +54,8 @@ impl Expiring for ServerTlsMaterial {
 }
 
 impl ServerTls {
-    /// Takes `tls.crt` and `tls.key` out of `folder`, and `ca.crt` if clients need a certificate; now and whenever they
-    /// change. `port` names it in log and metrics.
-    ///
-    /// # Errors
-    ///
-    /// What is wrong with the files.
+    /// Loads `tls.crt` and `tls.key` from `dir`, and also `ca.crt` if clients need a certificate. The files are
+    /// reloaded when they change. `port` is the label for metrics.
     pub fn open(
         port: &'static str,
         dir: PathBuf,
@@ -83,21 +82,17 @@ impl ServerTls {
         })
     }
 
-    /// For metrics.
+    /// Returns the source of this port's TLS metrics.
     pub fn monitor(&self) -> &PortMonitor {
         &self.monitor
     }
 
-    /// Says in the log why there is no TLS with somebody.
+    /// Returns the log in which callers record failed handshakes.
     pub fn failure_log(&self) -> &RateLimitedLog {
         &self.failure_log
     }
 
-    /// Answers a client's greeting.
-    ///
-    /// # Errors
-    ///
-    /// Why there is no TLS with it, in words.
+    /// Performs the server side of the handshake. An error is a message for the log.
     pub async fn accept<S>(&self, stream: S) -> Result<TlsStream<S>, String>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -131,8 +126,8 @@ impl ServerTlsMaterial {
             .map_err(|error| error.to_string())?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.key)));
-        // Sent unasked, so a client that says something and closes has not read them: its kernel would answer with a
-        // reset, which overtakes what it said.
+        // Send no session tickets. A client that writes a command and closes would leave them unread, so its kernel
+        // would send a TCP reset, which can discard the command.
         config.send_tls13_tickets = 0;
         Ok(Self {
             config: Arc::new(config),
@@ -141,17 +136,13 @@ impl ServerTlsMaterial {
     }
 }
 
-/// Whether the first thing that a client says is a TLS greeting; `None` if it says nothing and goes. Nothing is taken out
-/// of the stream.
-///
-/// # Errors
-///
-/// The connection is broken.
+/// Peeks at the client's first byte, and returns whether it starts a TLS handshake. Returns `None` if the client closes
+/// without sending anything.
 pub async fn starts_with_tls(stream: &TcpStream) -> std::io::Result<Option<bool>> {
     let mut first = [0];
     let count = stream.peek(&mut first).await?;
     Ok((count > 0).then_some(first == [HANDSHAKE_RECORD_TYPE]))
 }
 
-/// The first byte of each TLS connection: a record with a part of the handshake. No command and no HTTP begins so.
+/// The first byte of every TLS connection. No beanstalkd command or HTTP request starts with it.
 const HANDSHAKE_RECORD_TYPE: u8 = 0x16;

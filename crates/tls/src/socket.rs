@@ -1,3 +1,12 @@
+//! A TLS connection with the non-blocking interface of a TCP socket.
+//!
+//! The beanstalkd frontend reads and writes with `try_` calls on a shared reference, which `tokio-rustls` does not
+//! offer. [`TlsSocket`] therefore drives rustls directly.
+//!
+//! A write encrypts one record, and reports its bytes as written only once the kernel has accepted the whole record.
+//! Bytes that are reported as written are thus never left in a TLS buffer, and callers need no flush. After
+//! `WouldBlock`, the caller must retry with the same bytes, because they may already be encrypted.
+
 use std::{
     fmt,
     io::{self, BufRead as _, IoSlice, Read, Write},
@@ -9,31 +18,32 @@ use parking_lot::Mutex;
 use rustls::ServerConnection;
 use tokio::{net::TcpStream, task::yield_now};
 
-/// Plain bytes in one record, the most that TLS allows.
+/// The maximum plaintext size of one TLS record.
 const RECORD_BYTES_MAX: usize = 16 * 1024;
 
-/// So much is encrypted in one go; then it is the turn of other connections.
+/// After encrypting this many bytes without waiting, a socket yields to other connections.
 const BYTES_BEFORE_YIELD: usize = 256 * 1024;
 
-/// A client's connection with TLS that is used as a socket is: every operation takes `&self` and waits for nothing. One
-/// task reads and writes, so nobody contends for the lock.
+/// A client's TLS connection. As on a `TcpStream`, the `try_` methods take `&self` and do not wait for the network.
 pub struct TlsSocket {
     tcp: TcpStream,
     session: Mutex<TlsSession>,
-    /// A turn is over: the next wait for room is only for others.
+    /// Set when a write returned `WouldBlock` only in order to yield. The next [`Self::writable`] then does not wait
+    /// for the kernel.
     must_yield: AtomicBool,
 }
 
 struct TlsSession {
     tls: ServerConnection,
-    /// Plain bytes of the record under way: encrypted, and not wholly taken by the kernel.
+    /// The plaintext length of the record that has been encrypted but not yet fully accepted by the kernel, or 0 if
+    /// there is none.
     pending_bytes: usize,
-    /// Plain bytes written in this turn.
+    /// The plaintext bytes written since the socket last yielded or waited.
     bytes_since_yield: usize,
 }
 
 impl TlsSocket {
-    /// Over a connection whose handshake is done.
+    /// Wraps a connection whose handshake has completed.
     pub(crate) fn new(tcp: TcpStream, tls: ServerConnection) -> Self {
         let session = TlsSession {
             tls,
@@ -47,17 +57,17 @@ impl TlsSocket {
         }
     }
 
-    /// The connection below, for what is not about its bytes.
+    /// Returns the underlying socket, for options and readiness. Reading or writing it directly would corrupt the TLS
+    /// stream.
     pub fn tcp(&self) -> &TcpStream {
         &self.tcp
     }
 
-    /// Writes one record's worth of `slices`, and says how much that was when the kernel has all of it. Before that it is
-    /// [`io::ErrorKind::WouldBlock`], and the next call has to begin with the same bytes.
+    /// Writes up to one TLS record from `slices`, and returns the number of plaintext bytes once the kernel has
+    /// accepted the whole record.
     ///
-    /// # Errors
-    ///
-    /// The connection is broken, or as above.
+    /// Until then, and when the socket must yield, it fails with [`io::ErrorKind::WouldBlock`]. The next call must then
+    /// start with the same bytes.
     pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut session = self.session.lock();
         if session.pending_bytes == 0 {
@@ -74,11 +84,7 @@ impl TlsSocket {
         Ok(written)
     }
 
-    /// Waits until something can be written.
-    ///
-    /// # Errors
-    ///
-    /// The connection is broken.
+    /// Waits until a write should be tried again.
     pub async fn writable(&self) -> io::Result<()> {
         if self.must_yield.swap(false, Ordering::Relaxed) {
             yield_now().await;
@@ -88,12 +94,10 @@ impl TlsSocket {
         self.tcp.writable().await
     }
 
-    /// Appends to `buffer`, within its capacity, what has arrived; 0 is the end of the input, also where the client did
-    /// not announce it.
+    /// Appends decrypted bytes to `buffer`, up to its capacity, and returns their number. Returns 0 at the end of the
+    /// input, even if the client sent no `close_notify`.
     ///
-    /// # Errors
-    ///
-    /// [`io::ErrorKind::WouldBlock`] if neither the session nor the kernel has anything; else the connection is broken.
+    /// Fails with [`io::ErrorKind::WouldBlock`] if no data is available yet.
     pub fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
         let mut session = self.session.lock();
         loop {
@@ -109,27 +113,27 @@ impl TlsSocket {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
-            // At the end of the input the session says so in the next round.
+            // If this reaches the end of the input, `fill_buf` reports it in the next iteration.
             session.tls.read_tls(&mut NonBlockingIo(&self.tcp))?;
             if let Err(error) = session.tls.process_new_packets() {
-                // The client is told why, if there is room for it.
+                // Send the TLS alert, if the socket can accept it.
                 let _ = session.flush(&self.tcp);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
         }
     }
 
-    /// Tells the client that nothing more comes, behind all that was written.
+    /// Sends a TLS `close_notify` after all data that has been written.
     pub fn send_close_notify(&self) {
         let mut session = self.session.lock();
         session.tls.send_close_notify();
-        // It hears of the end from TCP, too.
+        // Ignore a failure, because the client also sees the TCP connection close.
         let _ = session.flush(&self.tcp);
     }
 }
 
 impl TlsSession {
-    /// Encrypts one record, and says how many bytes of `slices` are in it.
+    /// Encrypts up to one record from `slices`, and returns the number of plaintext bytes that it contains.
     fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut remaining = RECORD_BYTES_MAX;
         let mut whole_slices = 0;
@@ -141,7 +145,7 @@ impl TlsSession {
             whole_slices += 1;
         }
         match slices.get(whole_slices) {
-            // A long body: as much as fits behind what stands before it.
+            // The next slice does not fit, so fill the rest of the record with its first bytes.
             Some(next) if remaining > 0 => {
                 let mut record = slices[..whole_slices].to_vec();
                 record.push(IoSlice::new(&next[..remaining]));
@@ -151,7 +155,7 @@ impl TlsSession {
         }
     }
 
-    /// Gives the kernel everything that is encrypted.
+    /// Writes all encrypted bytes to the kernel, or fails with `WouldBlock` if the socket is full.
     fn flush(&mut self, tcp: &TcpStream) -> io::Result<()> {
         while self.tls.wants_write() {
             if self.tls.write_tls(&mut NonBlockingIo(tcp))? == 0 {
@@ -162,7 +166,7 @@ impl TlsSession {
     }
 }
 
-/// What the kernel takes and has at once.
+/// Exposes a socket's `try_read` and `try_write` as `Read` and `Write`, for rustls.
 struct NonBlockingIo<'a>(&'a TcpStream);
 
 impl Read for NonBlockingIo<'_> {

@@ -1,3 +1,8 @@
+//! The server's end of an HTTP connection, which may or may not use TLS.
+//!
+//! On a port with TLS, the client's first byte shows whether it starts a handshake. A plaintext client is served only
+//! if TLS is optional. Otherwise it gets an HTTP 400 response that says to use `https://`.
+
 use std::{
     future::Future,
     io,
@@ -18,34 +23,35 @@ use tokio::{
 
 use crate::{ServerTls, starts_with_tls};
 
-/// How long a client may take for its greeting.
+/// The time limit for a client to complete its handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a client that is refused may go on with its request, and how much of that is heard.
+/// How long the server keeps reading a rejected plaintext request before it closes the connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of bytes that the server reads from a rejected plaintext request.
 const DRAIN_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Whether a port speaks TLS.
+/// Whether a port uses TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
-    /// It does not.
+    /// The port accepts only plaintext.
     #[default]
     Off,
-    /// With those who begin with it.
+    /// The port accepts both TLS and plaintext, and detects which one the client uses.
     Both,
-    /// With all.
+    /// The port accepts only TLS.
     Required,
 }
 
 impl TlsMode {
-    /// `off`, `both` or `required`.
+    /// Parses `off`, `both` or `required`.
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Off, Self::Both, Self::Required]
             .into_iter()
             .find(|mode| mode.as_str() == text)
     }
 
-    /// As it is written.
+    /// Returns the mode's name as it is written in the settings.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Off => "off",
@@ -58,8 +64,8 @@ impl TlsMode {
 trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 
-/// An HTTP client's connection, with TLS or without. Its first use waits for the greeting, so that whoever accepts
-/// connections need not.
+/// An HTTP client's connection, with or without TLS. The handshake runs during the first read or write, so that it does
+/// not delay the accept loop.
 pub struct ServerStream(StreamState, Arc<AtomicBool>);
 
 type Handshaking = dyn Future<Output = io::Result<Box<dyn Duplex>>> + Send;
@@ -67,17 +73,19 @@ type Handshaking = dyn Future<Output = io::Result<Box<dyn Duplex>>> + Send;
 enum StreamState {
     Handshaking(Pin<Box<Handshaking>>),
     Ready(Box<dyn Duplex>),
-    /// The greeting has failed. Its future must not be polled again, although callers still flush and shut down.
+    /// The handshake has failed. Its future must not be polled again, although callers may still flush and shut down
+    /// the stream.
     Failed,
 }
 
 impl ServerStream {
-    /// One without TLS.
+    /// Wraps a connection on a port without TLS.
     pub fn plain(stream: TcpStream) -> Self {
         Self(StreamState::Ready(Box::new(stream)), Arc::default())
     }
 
-    /// One with `tls`; if it is not `required`, a client that begins without goes on without.
+    /// Wraps a connection on a port with TLS. Unless TLS is `required`, a client that starts in plaintext is served in
+    /// plaintext.
     pub fn with_tls(stream: TcpStream, tls: ServerTls, required: bool) -> Self {
         let is_tls = Arc::<AtomicBool>::default();
         let flag = Arc::clone(&is_tls);
@@ -88,12 +96,12 @@ impl ServerStream {
         Self(StreamState::Handshaking(Box::pin(handshake)), is_tls)
     }
 
-    /// Becomes true before the first byte is read, if the client uses TLS.
+    /// Returns a flag that is set, before the first read returns, if the client uses TLS.
     pub fn tls_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.1)
     }
 
-    /// The connection as it is used, when the greeting is over.
+    /// Drives the handshake to completion, and returns the stream to read and write.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Duplex>>> {
         if let StreamState::Handshaking(handshake) = &mut self.0 {
             let result = ready!(handshake.as_mut().poll(context));
@@ -109,6 +117,7 @@ impl ServerStream {
     }
 }
 
+/// Detects whether the client uses TLS, and then performs the handshake, accepts plaintext, or rejects the client.
 async fn negotiate(
     mut stream: TcpStream,
     tls: &ServerTls,
@@ -118,13 +127,14 @@ async fn negotiate(
     let uses_tls = starts_with_tls(&stream).await?;
     is_tls.store(uses_tls == Some(true), Ordering::Relaxed);
     match uses_tls {
-        // Gone without a word: somebody looks whether the port is open.
+        // The client closed without sending anything, as a TCP health check does. This is not logged.
         None => Err(io::ErrorKind::UnexpectedEof.into()),
         Some(false) if !required => Ok(Box::new(stream)),
         Some(false) => {
             stream.write_all(TLS_REQUIRED_RESPONSE).await?;
             stream.shutdown().await?;
-            // What is unread, or still on its way, would overtake the answer with a reset.
+            // Read the rest of the request. Closing with unread data would send a TCP reset, which can discard the
+            // response.
             let mut unread = stream.take(DRAIN_BYTES_MAX);
             let mut sink = tokio::io::sink();
             let _ = timeout(DRAIN_TIMEOUT, copy(&mut unread, &mut sink)).await;
@@ -142,7 +152,7 @@ async fn negotiate(
     }
 }
 
-/// For whoever comes with `http://`.
+/// The response to a plaintext request on a port that requires TLS.
 const TLS_REQUIRED_RESPONSE: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n{\"error\":\"this \
          port requires TLS: use https://\",\"again\":false}\n";
@@ -181,7 +191,7 @@ impl AsyncWrite for ServerStream {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
             StreamState::Ready(stream) => Pin::new(&mut **stream).poll_flush(context),
-            // Nothing was written yet.
+            // Nothing has been written, so there is nothing to flush.
             StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Ok(())),
         }
     }

@@ -1,4 +1,4 @@
-//! A client's connection with TLS, used as the door for beanstalkd clients uses a socket.
+//! Tests of `TlsSocket`, used in the way that the beanstalkd frontend uses it.
 
 use std::{io::IoSlice, sync::Arc, time::Duration};
 
@@ -18,7 +18,8 @@ use trellis_tls::{ClientCertificates, HandshakePool, ServerTls, TlsSocket};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Both ends of a connection; `first` is what the client says with the end of its greeting.
+/// Returns the client and server ends of a TLS connection. The client sends `early_data` immediately after its last
+/// handshake message.
 async fn connect(early_data: &[u8]) -> (TlsStream<TcpStream>, TlsSocket) {
     let authority = CertificateAuthority::new("ours").expect("a CA");
     let dir = tempfile::tempdir().expect("a directory");
@@ -85,7 +86,8 @@ async fn read(socket: &TlsSocket, capacity: usize) -> BytesMut {
     buffer
 }
 
-/// Nothing more comes over TCP then, so nothing would wake whoever waits for it.
+/// rustls may have buffered the command during the handshake. No more data arrives over TCP, so a reader that waited
+/// for the socket would never wake.
 #[tokio::test]
 async fn a_command_sent_with_the_handshake_is_read() {
     let (mut client, socket) = connect(b"stats\r\n").await;
@@ -107,7 +109,7 @@ async fn a_command_sent_with_the_handshake_is_read() {
         client.flush().await.expect("the flush succeeds");
         assert_eq!(&read(&socket, 100).await[..], [*byte]);
     }
-    // Most clients just close.
+    // Most clients close the TCP connection without sending `close_notify`.
     let (stream, _) = client.into_inner();
     drop(stream);
     assert!(
@@ -116,7 +118,7 @@ async fn a_command_sent_with_the_handshake_is_read() {
     );
 }
 
-/// What is said to be taken is with the kernel, and each byte is sent once, however slowly the client reads.
+/// A write that returns `WouldBlock` may already have encrypted its bytes. Retrying it must not send them twice.
 #[tokio::test]
 async fn a_slow_client_gets_each_byte_once_and_in_order() {
     let (mut client, socket) = connect(b"").await;
@@ -126,7 +128,7 @@ async fn a_slow_client_gets_each_byte_once_and_in_order() {
     let writing = async {
         let mut remaining = &data[..];
         while !remaining.is_empty() {
-            // As the door does it: several pieces at once, and after a full socket the same ones again.
+            // Like the frontend, write several slices at once, and retry the same bytes when the socket is full.
             let (first, rest) = remaining.split_at(remaining.len().min(700));
             let (second, third) = rest.split_at(rest.len().min(40_000));
             let slices = [first, second, third].map(IoSlice::new);

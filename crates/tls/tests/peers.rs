@@ -1,4 +1,4 @@
-//! Two nodes greet each other: with whom one speaks, and what its log says of the others.
+//! Tests of handshakes between nodes: which certificates are accepted, and how rejections are explained.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -26,7 +26,8 @@ fn open(dir: &Path, names: &[&str]) -> Result<PeerTls, String> {
     PeerTls::open(dir.to_owned(), &names)
 }
 
-/// A node whose certificate is for `names`, by `authority`, and that believes `trusted`.
+/// Creates a node with a certificate for `names` that `authority` issued. The node trusts both `trusted` and
+/// `authority`.
 fn node(
     authority: &CertificateAuthority,
     names: &[&str],
@@ -34,7 +35,7 @@ fn node(
     trusted: &CertificateAuthority,
 ) -> (TempDir, PeerTls) {
     let dir = temp_dir();
-    // Its own CA first, or it would not start.
+    // The node must also trust its own issuer, or it would refuse to start.
     authority
         .write_tls_dir(dir.path(), names, kind)
         .expect("the certificates are written");
@@ -44,7 +45,8 @@ fn node(
     (dir, node)
 }
 
-/// What each side says when `caller` calls `called` at `host`; the called one speaks first, as HTTP/2 does.
+/// Connects `client` to `server` under the name `host`, and returns the results of both sides in that order. The server
+/// sends first, as it does in HTTP/2.
 async fn handshake(
     client: &PeerTls,
     server: &PeerTls,
@@ -103,7 +105,7 @@ async fn a_certificate_for_the_dialed_host_is_accepted() {
     assert_eq!(ann.monitor().metrics().port, "peers");
 }
 
-/// Who refuses says why; the other side is told that it was refused.
+/// The side that rejects a certificate reports the reason. The other side's error refers to that side's log.
 #[tokio::test]
 async fn an_untrusted_expired_or_misnamed_certificate_is_refused_with_a_reason() {
     let (ours, theirs) = (
@@ -158,7 +160,7 @@ async fn an_untrusted_expired_or_misnamed_certificate_is_refused_with_a_reason()
     );
 }
 
-/// It comes from the same CA, and is for the same name: a worker must not be able to lead a cluster.
+/// A worker must not be able to act as a node, even if its certificate has the same CA and the same name.
 #[tokio::test]
 async fn a_client_certificate_is_not_accepted_for_a_node() {
     let ours = CertificateAuthority::new("ours").expect("a CA");
@@ -169,7 +171,7 @@ async fn a_client_certificate_is_not_accepted_for_a_node() {
     let error = open(dir.path(), &[]).expect_err("a node does not start with a client certificate");
     assert!(error.contains(expected), "{error}");
 
-    // So it calls with a program of its own.
+    // `PeerTls` does not load this certificate, so connect with a plain rustls client.
     let read = |file: &str| fs::read(dir.path().join(file)).expect("a file");
     let mut roots = RootCertStore::empty();
     roots
@@ -239,7 +241,7 @@ async fn a_renewed_certificate_and_another_ca_need_no_restart() {
         write(dir, "ca.crt", &both);
     }
     let deadline = std::time::Instant::now() + TEST_TIMEOUT;
-    // Ann's key comes a while after her certificate: meanwhile the old pair counts.
+    // Ann's new key arrives some time after her new certificate. The old pair stays in use until then.
     let renewed = new
         .issue(&["localhost"], CertificateKind::Server)
         .expect("a certificate");
@@ -247,7 +249,7 @@ async fn a_renewed_certificate_and_another_ca_need_no_restart() {
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_eq!(handshake(&bob, &ann, "localhost").await, (Ok(()), Ok(())));
     write(&a, "tls.key", &renewed.key);
-    // Bob believes the old CA no more when Ann has gone over.
+    // Ann is switching to the new CA. Bob now switches too, and stops trusting the old one.
     tokio::time::sleep(Duration::from_secs(2)).await;
     write(&b, "ca.crt", &both);
     let third = CertificateAuthority::new("third").expect("a CA");
@@ -297,7 +299,6 @@ async fn a_peer_without_tls_is_reported_as_plaintext() {
     }
 }
 
-/// PEM files as people save them.
 #[test]
 fn untidy_pem_is_accepted_and_invalid_files_are_explained() {
     let ours = CertificateAuthority::new("ours").expect("a CA");

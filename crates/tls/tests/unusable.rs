@@ -1,4 +1,5 @@
-//! Certificates that cannot be used are refused for their real cause. `rcgen` cannot create these two.
+//! Tests that unusable certificates are rejected with their real cause. The certificates are stored as files, because
+//! `rcgen` cannot create them.
 
 use std::fs;
 
@@ -28,7 +29,7 @@ fn version_1_is_not_reported_as_a_key_mismatch() {
 
 #[test]
 fn a_short_rsa_key_is_reported_with_its_size() {
-    // The size comes from the certificate, so any key that the library rejects will do.
+    // The reported size comes from the certificate, so any key that the library rejects will do.
     let key = ["BEGIN", "END"]
         .map(|edge| format!("-----{edge} PRIVATE KEY-----\n"))
         .join("AAAA\n");

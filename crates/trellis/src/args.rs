@@ -1,3 +1,6 @@
+//! The command line, defined with clap. The doc comments of the clap types are the help text and the published
+//! reference.
+
 pub(crate) mod help;
 #[cfg(test)]
 mod no_effect;
@@ -530,7 +533,7 @@ pub(crate) enum ConfigCommand {
     Show(Box<ServeArgs>),
 }
 
-/// Above the flags that only beanstalkd has a meaning for.
+/// The heading in `--help` for the beanstalkd flags that Trellis accepts but ignores.
 const IGNORED_FLAGS_HEADING: &str = "Ignored beanstalkd flags";
 
 /// Arguments of `trellis serve`: a configuration file and overrides of its settings.
@@ -605,7 +608,7 @@ pub(crate) struct ServeArgs {
 }
 
 impl ServeArgs {
-    /// What is said instead of each of beanstalkd's flags that have no meaning here.
+    /// Returns a warning for each ignored beanstalkd flag that was given.
     pub(crate) fn ignored_flag_warnings(&self) -> Vec<&'static str> {
         let mut warnings = Vec::new();
         if self.sync_interval.is_some() {
@@ -630,8 +633,10 @@ impl ServeArgs {
         warnings
     }
 
-    /// The overrides as (flag, key, value text); lists are joined by commas. Else the first `--set`
-    /// that is no pair.
+    /// Returns the settings that flags override, as (flag, key, value), with lists joined by commas. Dedicated flags
+    /// come after `--set`, so that they take precedence.
+    ///
+    /// The error is the first `--set` argument that has no `=`.
     pub(crate) fn overrides(&self) -> Result<Vec<(String, String, String)>, String> {
         let mut overrides = Vec::new();
         let mut add = |flag: &str, key: &str, value: String| {
@@ -735,8 +740,7 @@ mod tests {
         }
     }
 
-    /// `doc/protocol.txt` aside, people's unit files are the contract: beanstalkd's own command
-    /// line starts Trellis too.
+    /// Existing unit files must keep working, so `trellis serve` accepts beanstalkd's flags.
     #[test]
     fn beanstalkd_flags_are_accepted_combined_and_with_attached_values() {
         let args =

@@ -23,7 +23,7 @@ use crate::{
 pub(crate) use directory::with_latest;
 pub(crate) use files::BackupTarget;
 
-/// `trellis backup …`
+/// Runs the subcommands of `trellis backup`.
 pub(crate) fn run(command: BackupCommand) -> Result<(), Failure> {
     match command {
         BackupCommand::Save(args) => save(&args),
@@ -42,7 +42,7 @@ pub(crate) fn run(command: BackupCommand) -> Result<(), Failure> {
     }
 }
 
-/// `trellis backup save`
+/// Runs `trellis backup save`, which downloads a backup from a node's admin port.
 fn save(args: &SaveArgs) -> Result<(), Failure> {
     let mut target = BackupTarget::create(&args.file, args.force, args.keep)?;
     let admin = args.admin.connect()?;
@@ -53,7 +53,7 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     };
     let name = target.name();
     let to_failure = |error| match error {
-        // What came was cut off on its way: another try may do.
+        // The download was interrupted, so a retry may succeed.
         BackupError::Truncated { .. } | BackupError::Aborted(_) | BackupError::Read(_) => {
             let reason = format!("the backup is incomplete and was discarded: {error}; try again");
             Failure::new(Exit::Temporary, reason)
@@ -63,7 +63,7 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     let mut reader = BackupReader::open(admin.stream(path)?).map_err(to_failure)?;
     copy_blocks(&mut reader, &mut target, args.json, to_failure)?;
     let file = target.finish()?;
-    // Only for the metrics: the backup is there.
+    // This only updates a metric. The backup is already stored, so an error is ignored.
     let _ = admin.post("/v1/backup/kept", &json!({}));
     let header = reader.header().clone();
     let removed = match (args.keep, &file) {
@@ -75,7 +75,7 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     report["seconds"] = json!((started_at.elapsed().as_secs_f64() * 10.0).round() / 10.0);
     report["removed"] = json!(removed);
     let Some(_) = file else {
-        // Standard output is the backup.
+        // Standard output carries the backup, so the report goes to standard error.
         eprintln!("{}", summary::format_saved(&report).trim_end());
         return Ok(());
     };
@@ -86,7 +86,7 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `trellis backup copy`
+/// Runs `trellis backup copy`.
 fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
     let (name, mut reader) = open(source)?;
     // Retention goes by file name, so an old backup must not be named as a new one.
@@ -108,13 +108,13 @@ fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
     );
     match target.finish()? {
         Some(_) => print(&summary),
-        // Standard output is the backup.
+        // Standard output carries the backup, so the summary goes to standard error.
         None => eprint!("{summary}"),
     }
     Ok(())
 }
 
-/// Writes a whole backup to `target`, checking the checksum of each block.
+/// Writes a whole backup to `target`, and verifies the checksum of each block.
 fn copy_blocks(
     reader: &mut BackupReader<impl Read>,
     target: &mut BackupTarget,
@@ -132,7 +132,7 @@ fn copy_blocks(
     }
 }
 
-/// Why a backup can't be used.
+/// Converts an error in the backup called `name` to a message and an exit code.
 pub(crate) fn backup_failure(name: &str, error: &BackupError) -> Failure {
     let exit = match error {
         BackupError::TooNew { .. } => Exit::Incompatible,
@@ -148,7 +148,7 @@ pub(crate) fn backup_failure(name: &str, error: &BackupError) -> Failure {
     Failure::new(exit, format!("{name} {error}{hint}"))
 }
 
-/// The backup in `file`, or on standard input, from its begin.
+/// Opens the backup in `file`, or on standard input for `-`, and reads its header. Also returns a name for messages.
 pub(crate) fn open(file: &Path) -> Result<(String, BackupReader<Box<dyn Read>>), Failure> {
     let (name, input): (_, Box<dyn Read>) = match file.to_str() {
         Some("-") => ("standard input".to_owned(), Box::new(io::stdin())),
@@ -168,7 +168,8 @@ fn open_file(file: &Path) -> Result<File, Failure> {
     })
 }
 
-/// `trellis backup info`
+/// Runs `trellis backup info`. It reads only the header and trailer of a file, but all of standard input, which cannot
+/// seek.
 fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
     let (name, mut reader) = open(file)?;
     let (trailer, bytes) = if file.to_str() == Some("-") {
@@ -193,9 +194,9 @@ fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
     Err(Failure::new(Exit::Damaged, reason))
 }
 
-/// The end of a backup, if it has one, and its length.
+/// Returns the trailer of a backup file, if it has one, and the file's size in bytes.
 fn read_trailer(file: &Path) -> io::Result<(Option<trellis_rpc::pb::BackupTrailer>, u64)> {
-    /// More than an end takes.
+    /// More than the size of a trailer.
     const TAIL_BYTES: u64 = 4096;
     let mut file = File::open(file)?;
     let bytes = file.seek(SeekFrom::End(0))?;
@@ -205,7 +206,7 @@ fn read_trailer(file: &Path) -> io::Result<(Option<trellis_rpc::pb::BackupTraile
     Ok((find_trailer(&tail), bytes))
 }
 
-/// `trellis backup verify`
+/// Runs `trellis backup verify`.
 fn verify(path: &Path, as_json: bool) -> Result<(), Failure> {
     let report = with_latest(path, |file| verify_file(file, as_json))?;
     let name = report["file"].as_str().unwrap_or_default();
@@ -219,7 +220,7 @@ fn verify(path: &Path, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Loads a backup as a restore would, and describes it.
+/// Loads a backup as a restore would, without writing anything, and returns its description.
 fn verify_file(file: &Path, is_quiet: bool) -> Result<Value, Failure> {
     let (name, mut reader) = open(file)?;
     let mut progress = Progress::new(is_quiet);
@@ -234,7 +235,7 @@ fn verify_file(file: &Path, is_quiet: bool) -> Result<Value, Failure> {
     ))
 }
 
-/// Writes to standard output, all of it or with an error.
+/// Writes `bytes` to standard output and flushes it. Unlike `print!`, it returns errors.
 fn write_stdout(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;

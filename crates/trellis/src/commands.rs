@@ -1,3 +1,6 @@
+//! The simple administrative commands. Most of them send one request to a node's admin port; `rebuild` and `member
+//! unbind` can also work directly on a data directory.
+
 use std::{
     path::Path,
     thread,
@@ -18,7 +21,7 @@ use crate::{
     serve::storage,
 };
 
-/// `trellis status`
+/// Runs `trellis status`.
 pub(crate) fn status(admin: &AdminArgs, as_json: bool) -> Result<(), Failure> {
     let status = admin.connect()?.get("/v1/status")?.into_result()?;
     if as_json {
@@ -29,11 +32,11 @@ pub(crate) fn status(admin: &AdminArgs, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `trellis health`
+/// Runs `trellis health`, which polls `/readyz` for up to `wait_seconds`.
 pub(crate) fn health(admin: &NodeArgs, wait_seconds: u64) -> Result<(), Failure> {
     let deadline = Instant::now() + Duration::from_secs(wait_seconds);
     let last_response = loop {
-        // A new connection each time can reach another node behind the same name.
+        // Each attempt uses a new connection, which may reach another node behind the same DNS name.
         let response = admin.connect()?.get("/readyz");
         if response.as_ref().is_ok_and(|reply| reply.status == 200) || Instant::now() >= deadline {
             break response?;
@@ -48,12 +51,12 @@ pub(crate) fn health(admin: &NodeArgs, wait_seconds: u64) -> Result<(), Failure>
     }
 }
 
-/// `trellis upgrade finish`
+/// Runs `trellis upgrade finish`.
 pub(crate) fn finish_upgrade(admin: &AdminArgs) -> Result<(), Failure> {
     print_result(admin.connect()?.post("/v1/upgrade/finish", &json!({}))?)
 }
 
-/// `trellis snapshot`
+/// Runs `trellis snapshot`.
 pub(crate) fn snapshot(admin: &NodeArgs) -> Result<(), Failure> {
     print_result(
         admin
@@ -62,12 +65,13 @@ pub(crate) fn snapshot(admin: &NodeArgs) -> Result<(), Failure> {
     )
 }
 
-/// `trellis drain`
+/// Runs `trellis drain` without `--wait`.
 pub(crate) fn drain(admin: &NodeArgs) -> Result<(), Failure> {
     print_result(admin.connect()?.post("/v1/drain", &json!({}))?)
 }
 
-/// `trellis rebuild`
+/// Runs `trellis rebuild`. With `data_dir` it moves the data aside itself, and otherwise it asks the running node to do
+/// so.
 pub(crate) fn rebuild(
     admin: &NodeArgs,
     data_dir: Option<&Path>,
@@ -107,7 +111,7 @@ pub(crate) fn rebuild(
     Ok(())
 }
 
-/// `trellis member …`
+/// Runs the subcommands of `trellis member`.
 pub(crate) fn member(command: MemberCommand) -> Result<(), Failure> {
     match command {
         MemberCommand::List { admin, json } => {
@@ -128,7 +132,7 @@ pub(crate) fn member(command: MemberCommand) -> Result<(), Failure> {
             force,
             admin,
         } => {
-            // It becomes a part of a path.
+            // The argument is inserted into a URL path without escaping.
             let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
             if member.is_empty() || !member.bytes().all(is_allowed) {
                 return Err(Failure::new(
@@ -156,7 +160,7 @@ pub(crate) fn member(command: MemberCommand) -> Result<(), Failure> {
     }
 }
 
-/// The copied data folder becomes part of cluster `id`, or of a new one.
+/// Binds the node in a copied data directory to the cluster `id`, or to a new random cluster ID if `id` is empty.
 fn bind_copied_dir(dir: &Path, id: &str) -> Result<(), Failure> {
     let cluster = match id {
         "" => ClusterId(rand::random::<u128>().max(1)),

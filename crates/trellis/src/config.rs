@@ -1,3 +1,11 @@
+//! Loads a node's configuration.
+//!
+//! Four layers are merged, and each overrides the ones before it: the defaults, the TOML file, `TRELLIS_*` environment
+//! variables, and flags. The source of each value is recorded, so that an error can name it.
+//!
+//! This module checks only keys and types. [`Settings`](crate::settings::Settings) checks the values and how they
+//! relate.
+
 mod values;
 
 use std::{env, fmt, fs, path::PathBuf};
@@ -156,7 +164,7 @@ pub(crate) struct Config {
     pub log_format: String,
 }
 
-/// Where the HTTP API is unless somebody says so.
+/// The default of `api_listen`.
 pub(crate) const DEFAULT_API_LISTEN: &str = "127.0.0.1:11303";
 
 impl Default for Config {
@@ -224,17 +232,15 @@ impl Default for Config {
     }
 }
 
-/// A mistake in the configuration, as one sentence: the key, what was found and where, what is
-/// allowed.
+/// An invalid setting. It is displayed as one line with the key, the value, its source and what was expected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConfigError {
-    /// The key.
     pub key: String,
-    /// What was found, as written.
+    /// The invalid value or a description of it, formatted for the message.
     pub found: String,
-    /// Where: a file, a variable, a flag. Empty when it is not known any more.
+    /// The file, environment variable or flag that set the value. Empty if it is unknown or the value is a default.
     pub source: String,
-    /// What is allowed.
+    /// A description of the valid values, which follows the word "expected" in the message.
     pub expected: String,
 }
 
@@ -245,7 +251,7 @@ impl From<ConfigError> for Failure {
 }
 
 impl ConfigError {
-    /// A mistake in the value of `key`.
+    /// Creates an error without a source. [`LoadedConfig::add_source`] can add it.
     pub(crate) fn new(key: &str, found: impl fmt::Display, expected: impl Into<String>) -> Self {
         Self {
             key: key.to_owned(),
@@ -255,7 +261,7 @@ impl ConfigError {
         }
     }
 
-    /// With the reason for a bound, for one that comes from another key.
+    /// Appends the reason for a bound that depends on another setting.
     pub(crate) fn with_reason(mut self, reason: &str) -> Self {
         self.expected = format!("{} ({reason})", self.expected);
         self
@@ -278,17 +284,16 @@ impl fmt::Display for ConfigError {
     }
 }
 
-/// A configuration and, for each key that was said, where.
+/// The merged configuration, with the source of each value that was set explicitly.
 #[derive(Clone, Debug)]
 pub(crate) struct LoadedConfig {
-    /// The merged values.
     pub config: Config,
-    /// Key → place.
+    /// Pairs of key and source, in the order of merging. The last pair of a key is the effective one.
     pub sources: Vec<(String, String)>,
 }
 
 impl LoadedConfig {
-    /// Fills in where the key of `mistake` was said.
+    /// Adds to `error` the file, variable or flag that last set its key, if any did.
     pub(crate) fn add_source(&self, mut error: ConfigError) -> ConfigError {
         if let Some((_, source)) = self.sources.iter().rev().find(|(key, _)| *key == error.key) {
             error.source.clone_from(source);
@@ -297,7 +302,8 @@ impl LoadedConfig {
     }
 }
 
-/// Variables named `TRELLIS_…` that are no keys of the file: the command line's own.
+/// The `TRELLIS_*` variables that supply command-line arguments. They are not settings, so they are not rejected as
+/// unknown keys.
 const CLI_VARIABLES: [&str; 7] = [
     "TRELLIS_CONFIG",
     "TRELLIS_ADDR",
@@ -308,12 +314,9 @@ const CLI_VARIABLES: [&str; 7] = [
     "TRELLIS_WEBHOOK_SECRET",
 ];
 
-/// Reads all layers: the file that `args` names, this process' environment, the flags.
+/// Merges the configuration file that `args` names, the environment of this process and the flags.
 ///
-/// # Errors
-///
-/// The first mistake: a file that cannot be read or is no TOML, an unknown key, a value of the
-/// wrong kind.
+/// It fails if the file is unreadable or invalid TOML, or at the first unknown key or value of the wrong type.
 pub(crate) fn load(args: &ServeArgs) -> Result<LoadedConfig, ConfigError> {
     let file = match &args.config {
         None => None,
@@ -336,7 +339,9 @@ pub(crate) fn load(args: &ServeArgs) -> Result<LoadedConfig, ConfigError> {
     merge_layers(file, environment.collect(), flags)
 }
 
-/// Merges the layers; pure, so that a test can say what the environment holds.
+/// Merges the layers, which are parameters so that tests can supply them.
+///
+/// `file` is (path, contents), `environment` holds (variable, value), and `flags` holds (flag, key, value).
 fn merge_layers(
     file: Option<(String, String)>,
     mut environment: Vec<(String, String)>,
@@ -373,7 +378,7 @@ fn merge_layers(
         }
     }
 
-    // In a fixed order, so that the same environment always has the same first mistake.
+    // Sorted, so that the same environment always produces the same first error.
     environment.sort();
     for (variable, text) in environment {
         if CLI_VARIABLES.contains(&variable.as_str()) || is_service_link(&variable) {
@@ -398,7 +403,7 @@ fn merge_layers(
     Ok(loaded)
 }
 
-/// Takes one key's value into the merged table if it is of the key's kind.
+/// Stores a value in `merged` and records its source. It fails if the key is unknown or the value has the wrong type.
 fn set_key(
     loaded: &mut LoadedConfig,
     merged: &mut Table,
@@ -419,7 +424,7 @@ fn set_key(
         source: source.to_owned(),
         ..ConfigError::new(key, &value, expected)
     })?;
-    // Alone in a table, so that the decoder can only complain of this key.
+    // Deserialize this key alone, so that an error can only concern this key.
     let single_key = Table::from_iter([(key.to_owned(), value.clone())]);
     if let Err(error) = single_key.try_into::<Config>() {
         return Err(ConfigError {
@@ -434,7 +439,8 @@ fn set_key(
     Ok(())
 }
 
-/// What a variable or a flag means for a key whose default is `like`.
+/// Parses the text of a variable or flag as the type of the setting's `default`. Text that does not parse remains a
+/// string.
 fn parse_value(default: Option<&Value>, text: &str) -> Value {
     match default {
         Some(Value::Integer(_)) => text.parse().map_or_else(|_| text.into(), Value::Integer),
@@ -450,8 +456,8 @@ fn parse_value(default: Option<&Value>, text: &str) -> Value {
     }
 }
 
-/// Kubernetes tells each pod of the services around it in variables; a service called `trellis`
-/// makes some that look like ours and are not.
+/// Returns whether Kubernetes generated `variable`. It describes services to pods in environment variables, and those
+/// of a service named `trellis` look like settings.
 fn is_service_link(variable: &str) -> bool {
     let rest = &variable["TRELLIS_".len()..];
     rest.ends_with("SERVICE_HOST")
@@ -461,7 +467,8 @@ fn is_service_link(variable: &str) -> bool {
             && std::env::var(variable).is_ok_and(|value| value.contains("://"))
 }
 
-/// What may stand there; some settings have a narrower range than the integers that hold them.
+/// Describes the valid values of `key` after the serde error `message`. Some settings have a narrower range than their
+/// integer type.
 fn expected_for_key(key: &str, message: &str) -> String {
     let range = match key {
         "body_bytes_max" => (0, limits::BODY_BYTES_MAX),
@@ -472,7 +479,7 @@ fn expected_for_key(key: &str, message: &str) -> String {
     format!("an integer from {} to {}", range.0, range.1)
 }
 
-/// Turns serde's "invalid type: string "x", expected u32" into what may stand there.
+/// Turns a serde error such as `invalid type: string "x", expected u32` into a description of the valid values.
 fn expected_from_serde(message: &str) -> String {
     match message.rsplit_once("expected ") {
         Some((_, "u8")) => "an integer from 0 to 255".to_owned(),
@@ -486,7 +493,7 @@ fn expected_from_serde(message: &str) -> String {
     }
 }
 
-/// The message without line ends: a mistake is one sentence.
+/// Collapses whitespace, because a configuration error must fit on one line.
 fn one_line(message: &str) -> String {
     message.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -495,7 +502,7 @@ fn one_line(message: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Whoever works with a cluster from a shell of a node's machine has these set there.
+    /// Operators may have these variables set in the shell from which they start a node.
     #[test]
     fn cli_variables_lists_the_variables_of_all_commands() {
         fn check_command(command: &clap::Command) {
@@ -588,7 +595,8 @@ mod tests {
         );
     }
 
-    /// `enableServiceLinks` is on by default: a service named trellis must not stop its own pods.
+    /// Kubernetes enables service links by default. A service named `trellis` must not prevent its own pods from
+    /// starting.
     #[test]
     fn kubernetes_service_links_are_ignored() {
         let links = pairs(&[
@@ -599,7 +607,7 @@ mod tests {
         assert!(merge_layers(None, links, Vec::new()).is_ok());
     }
 
-    /// Whoever runs commands beside a node has them in the same environment.
+    /// A node and the commands that an operator runs on its machine may share an environment.
     #[test]
     fn cli_variables_are_ignored() {
         let variables = CLI_VARIABLES.map(|name| (name, "x"));

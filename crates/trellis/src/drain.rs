@@ -1,4 +1,4 @@
-//! `trellis drain --wait`: the node drains by itself, and is asked how far it is.
+//! `trellis drain --wait`: starts a drain on a node and polls its progress.
 
 use std::{
     thread,
@@ -11,17 +11,14 @@ use trellis_node::upkeep::DRAINED;
 
 use crate::exit::{Exit, Failure};
 
-/// Between two questions.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What the node may take beyond what it was given: to hand over, and to close what is left.
+/// The time that the node gets beyond `--wait`, to transfer leadership and close its remaining connections.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// Begins to drain the node, and says each step until it is drained.
+/// Starts a drain that may wait for up to `seconds`, and prints the node's progress until it is drained.
 ///
-/// # Errors
-///
-/// The node does not answer any more, or takes longer than it was given.
+/// It fails if the node stops responding or needs more than `seconds` plus [`GRACE_PERIOD`].
 pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failure> {
     let node = admin.connect()?;
     let path = format!("/v1/drain?wait={seconds}");

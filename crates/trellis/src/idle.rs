@@ -5,7 +5,7 @@ use crate::{
     serve::signals::{SignalAction, Signals},
 };
 
-/// Returns at the first signal that would stop a node.
+/// Blocks until a signal arrives that would stop a node.
 pub(crate) fn run() -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()

@@ -1,4 +1,9 @@
-//! `trellis local`: a whole cluster on this machine, the quick start.
+//! `trellis local`: runs a cluster on this machine, for a quick start and for tests.
+//!
+//! Each node is a child process that runs `trellis serve`. One event loop supervises them. When all nodes are ready for
+//! the first time, it connects the Raft groups, applies the project file and prints the addresses. It restarts a node
+//! that exits, unless `--no-restart` is given. The kernel sends SIGTERM to the nodes when this process exits, so none
+//! is left behind.
 
 mod ephemeral;
 mod groups;
@@ -33,28 +38,27 @@ use crate::{
     settings::MEMORY_BYTES_MIN,
 };
 
-/// A node that died is started again after this long.
+/// The time between a node's exit and its restart.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 
-/// How often a node that starts is asked whether it is ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A node that is told to stop and does not is killed after this long.
+/// How long the nodes have to exit after the second SIGTERM, and again after SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between telling the nodes to stop in good order and telling them to stop at once: when all of
-/// them stop there is nobody to hand anything over to.
+/// The time between the first SIGTERM, which starts a graceful shutdown, and the second, which stops a node
+/// immediately. It is short, because no node remains that could take over.
 const SECOND_SIGNAL_DELAY: Duration = Duration::from_millis(150);
 
-/// Runs the cluster until Ctrl-C or SIGTERM.
+/// Runs the cluster until SIGINT, SIGTERM or SIGHUP.
 ///
 /// # Errors
 ///
-/// [`Exit::Usage`] for ports beyond 65535, [`Exit::DataDir`] if the data folder cannot be made or the
-/// cluster runs already, [`Exit::System`] if a node cannot be started at all.
+/// Among others: [`Exit::Usage`] if a port would exceed 65535, [`Exit::DataDir`] if the data directory cannot be
+/// created or the cluster is already running, and [`Exit::System`] if a node's process cannot be spawned.
 pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
-    // One thread: the children are to die with this process, and the kernel counts the thread
-    // that started them as their parent.
+    // The runtime is single-threaded, because the kernel sends a child its parent-death signal when the thread that
+    // spawned it exits.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -70,7 +74,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
     let cluster = LocalCluster::new(&args)?;
     let _lock = topology::lock(&args)?;
     let result = runtime.block_on(cluster.run());
-    // A question that is still on its way must not hold up the end.
+    // A readiness probe that is still running must not delay the exit.
     runtime.shutdown_background();
     result
 }
@@ -78,14 +82,15 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
 struct LocalCluster {
     nodes: Vec<LocalNode>,
     restart: bool,
-    /// Nodes in each group.
+    /// The number of nodes in each Raft group.
     group_size: usize,
     /// The JSON that an ephemeral cluster prints when it is ready.
     addresses: Option<String>,
+    /// The file to pass to `trellis apply` once the nodes are ready.
     project_file: Option<PathBuf>,
 }
 
-/// One of the nodes, whether it runs or not.
+/// The parameters with which a node's process is started.
 struct LocalNode {
     index: u16,
     ports: Ports,
@@ -93,15 +98,15 @@ struct LocalNode {
     arguments: Vec<String>,
 }
 
-/// What happens while the cluster runs.
+/// An input of the supervising loop. Each `usize` is a position in `LocalCluster::nodes`.
 enum ClusterEvent {
-    /// A node said that it is ready.
+    /// The node's `/readyz` succeeded for the first time since its process started.
     Ready(usize),
-    /// A node ended.
+    /// The node's process has exited.
     Exited(usize, io::Result<ExitStatus>),
-    /// A node is to be started again.
+    /// The node's restart delay has elapsed.
     Restart(usize),
-    /// All groups share their tubes and the project file is applied, or why not.
+    /// The result of connecting the Raft groups and applying the project file.
     SetupFinished(Result<(), String>),
 }
 
@@ -123,7 +128,7 @@ impl LocalCluster {
             .enumerate()
             .map(|(index, ports)| format!("trellis-{index}=127.0.0.1:{}", ports.peers))
             .collect();
-        // Each group is a cluster of its own.
+        // Each Raft group bootstraps separately, with its own `initial_members`.
         let members = members.chunks(args.nodes.into());
         let members: Vec<String> = members.map(|members| members.join(",")).collect();
         let mut nodes = Vec::new();
@@ -150,7 +155,7 @@ impl LocalCluster {
                 && args.config.is_none()
                 && let Some(memory) = memory::available()
             {
-                // They share the machine.
+                // The nodes share this machine's memory.
                 let share = (memory / u64::from(node_count)).max(MEMORY_BYTES_MIN);
                 add_flag("--set", format!("memory_bytes_max={share}"));
             }
@@ -238,7 +243,7 @@ impl LocalCluster {
                 ClusterEvent::SetupFinished(result) => {
                     if let Err(reason) = result {
                         self.print_progress(&reason);
-                        // A test that waits for the addresses must not wait forever.
+                        // Exit if a test is waiting for the addresses, or the requested project file was not applied.
                         if self.addresses.is_some() || self.project_file.is_some() {
                             stop_all(&mut pids, &mut events).await;
                             return Err(Failure::new(Exit::Failed, "the cluster is incomplete"));
@@ -274,7 +279,8 @@ impl LocalCluster {
                         Ok(status) => status.to_string(),
                         Err(error) => error.to_string(),
                     };
-                    // What a first start refuses, the next one will refuse as well.
+                    // If a node rejects its configuration or directory during startup, a restart would fail in the same
+                    // way.
                     let permanent_exit = status
                         .ok()
                         .and_then(|status| status.code())
@@ -294,7 +300,7 @@ impl LocalCluster {
                         let sender = sender.clone();
                         tokio::spawn(async move {
                             sleep(RESTART_DELAY).await;
-                            // Nobody listens any more when the cluster stops.
+                            // The send fails only if the cluster is stopping.
                             let _ = sender.send(ClusterEvent::Restart(position)).await;
                         });
                     } else {
@@ -325,7 +331,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Makes the groups one, if there are several, and applies the project file; tells when that is done.
+    /// Spawns a task that connects the Raft groups, if there are several, and applies the project file. It then sends
+    /// [`ClusterEvent::SetupFinished`].
     fn spawn_setup(&self, sender: &mpsc::Sender<ClusterEvent>) {
         let sender = sender.clone();
         let first_nodes = self.nodes.iter().step_by(self.group_size);
@@ -338,12 +345,12 @@ impl LocalCluster {
                 file.map_or(Ok(()), |file| project::apply(&file, first_nodes[0].api))
             });
             let result = setup.await.unwrap_or_else(|error| Err(error.to_string()));
-            // Nobody listens any more when the cluster stops.
+            // The send fails only if the cluster is stopping.
             let _ = sender.send(ClusterEvent::SetupFinished(result)).await;
         });
     }
 
-    /// Starts node `at`; two tasks tell when it is ready and when it has ended.
+    /// Spawns a node's process and returns its process ID. Two tasks report when the node is ready and when it exits.
     fn start_node(
         &self,
         position: usize,
@@ -365,7 +372,7 @@ impl LocalCluster {
                 format!("cannot start node {}: {error}", node.index),
             )
         };
-        // A cluster of an earlier version had no such port, and something else may be there.
+        // A cluster that an earlier release created had no API port, so another program may be using it.
         let api_setting = match TcpListener::bind((Ipv4Addr::LOCALHOST, node.ports.api)) {
             Ok(_) => format!("api_listen=127.0.0.1:{}", node.ports.api),
             Err(error) => {
@@ -381,7 +388,7 @@ impl LocalCluster {
             .args(&node.arguments)
             .args(["--die-with-parent", &std::process::id().to_string()])
             .stdin(Stdio::null())
-            // Ctrl-C in a terminal goes to this process, which stops the nodes in its own way.
+            // A separate process group keeps Ctrl-C from reaching the node. This process stops it instead.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -406,7 +413,8 @@ impl LocalCluster {
     }
 }
 
-/// A setting as node `index` gets it: the port for Adf clients is ten further with each, as all others are.
+/// Adapts a `--set` argument to node `index`. The Adf port increases by ten per node, like the other ports, and all
+/// other settings are unchanged.
 fn setting_for_node(pair: &str, index: u16) -> String {
     let address = pair.strip_prefix("adf_listen=");
     let address = address.and_then(|address| address.trim().parse::<SocketAddr>().ok());
@@ -423,7 +431,8 @@ async fn wait(child: &mut Child) -> io::Result<ExitStatus> {
     child.wait().await
 }
 
-/// Tells when the node at `port` is ready; gives up when it has ended.
+/// Polls the admin port until the node is ready, and then sends [`ClusterEvent::Ready`]. It returns early if the node
+/// exits.
 async fn poll_readiness(
     position: usize,
     port: u16,
@@ -450,26 +459,26 @@ async fn poll_readiness(
     }
 }
 
-/// Resolves when the node has ended.
 async fn wait_for_exit(exited: &mut tokio::sync::watch::Receiver<bool>) {
-    // An error means that nobody can say it any more: over as well.
+    // An error means that the task that watches the process is gone, which also counts as an exit.
     let _ = exited.wait_for(|has_exited| *has_exited).await;
 }
 
-/// Sends a signal to every node that runs.
+/// Sends `signal` to every running node.
 fn signal_all(pids: &[Option<u32>], signal: Signal) {
     for pid in pids.iter().flatten() {
         let pid = i32::try_from(*pid)
             .ok()
             .and_then(rustix::process::Pid::from_raw);
         if let Some(pid) = pid {
-            // It may have ended this moment.
+            // The process may have just exited.
             let _ = rustix::process::kill_process(pid, signal);
         }
     }
 }
 
-/// Stops all nodes: in good order, then at once, then by force.
+/// Stops all nodes, and escalates while any is running: SIGTERM for a graceful shutdown, a second SIGTERM for an
+/// immediate one, and then SIGKILL.
 async fn stop_all(pids: &mut [Option<u32>], events: &mut mpsc::Receiver<ClusterEvent>) {
     let steps = [
         (Signal::TERM, SECOND_SIGNAL_DELAY),

@@ -1,7 +1,7 @@
-//! Layer 8: the `trellis` binary. It reads the configuration, assembles a node from the lower layers, and dispatches
-//! commands.
+//! The `trellis` binary, which is the top layer. It reads the configuration, assembles a node from the lower layers,
+//! and dispatches commands.
 //!
-//! Only this crate and `cli` read the command line and the environment; the server crates receive validated settings.
+//! Only this crate reads the server's configuration. The lower layers receive validated settings.
 
 mod args;
 mod backup;
@@ -41,9 +41,11 @@ use exit::{Exit, Failure};
 use serve::security::PortSecurity;
 use settings::Settings;
 
-/// It gives back what a wave of jobs took, and takes less time than the system's own
-/// (docs/performance.md). RocksDB's C++ keeps to the system's: were this one to replace `malloc`,
-/// no process could start under a library that fakes its clock, as the stories of faults do.
+/// jemalloc returns memory to the system after a burst of jobs, and is faster than the system allocator
+/// (docs/performance.md).
+///
+/// It serves only Rust code, and RocksDB keeps the system allocator. If jemalloc replaced `malloc`, the process would
+/// hang under libfaketime, which the fault tests use.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -53,7 +55,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static ALLOCATOR_OPTIONS: &[u8; 29] = b"narenas:4,dirty_decay_ms:500\0";
 
-/// Parses the command line, or else its translation from another spelling.
+/// Parses the command line. If that fails, it tries again with the aliases translated.
 fn parse_args() -> Result<Cli, clap::Error> {
     let arguments: Vec<_> = std::env::args_os().collect();
     let matches = args::help::command()
@@ -70,13 +72,13 @@ fn main() -> ExitCode {
     let cli = match parse_args() {
         Ok(cli) => cli,
         Err(error) => {
-            // `--help` and `--version` come here too.
+            // clap also reports `--help` and `--version` as errors.
             let exit = if error.use_stderr() {
                 Exit::Usage
             } else {
                 Exit::Done
             };
-            // A pipe that is closed is no reason to fail.
+            // A closed pipe must not change the exit code.
             let _ = error.print();
             return exit.into();
         }
@@ -156,7 +158,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// `trellis tubes …`
+/// Runs the subcommands of `trellis tubes`.
 fn tubes_command(command: TubesCommand) -> Result<(), Failure> {
     match command {
         TubesCommand::List {
@@ -187,7 +189,7 @@ fn tubes_command(command: TubesCommand) -> Result<(), Failure> {
     }
 }
 
-/// `trellis config …`
+/// Runs the subcommands of `trellis config`. Unlike `serve`, `check` treats a warning as an error.
 fn config_command(command: ConfigCommand) -> Result<(), Failure> {
     match command {
         ConfigCommand::Check { skip_files, serve } => {
@@ -210,11 +212,7 @@ fn config_command(command: ConfigCommand) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads and checks the configuration.
-///
-/// # Errors
-///
-/// [`Exit::Config`] with one sentence about the first mistake.
+/// Loads and validates the configuration. The first error is returned as [`Exit::Config`].
 fn load_settings(args: &ServeArgs) -> Result<(LoadedConfig, Settings), Failure> {
     let loaded = config::load(args)?;
     let settings = Settings::check(&loaded)?;

@@ -1,4 +1,4 @@
-//! The command line as shells and `man` want it: made from the same description as `--help`.
+//! Generates shell completions and man pages from the same clap definition as `--help`.
 
 use std::{io, path::Path};
 
@@ -9,18 +9,15 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// `trellis completions SHELL`
+/// Runs `trellis completions SHELL`.
 pub(crate) fn completions(shell: Shell) {
     clap_complete::generate(shell, &mut help::command(), "trellis", &mut io::stdout());
 }
 
-/// `trellis man DIR`: `trellis.1`, and a page for each command.
-///
-/// # Errors
-///
-/// That a file can't be written there.
+/// Runs `trellis man DIR`, which writes `trellis.1` and a page for each command.
 pub(crate) fn write_man_pages(dir: &Path) -> Result<(), Failure> {
-    // `serve -v` calls itself as beanstalkd does; a page needs a name of its own.
+    // These commands use the display name `trellis`, so that `-v` prints the program's name as beanstalkd does. Their
+    // man pages need distinct names.
     let command = help::command()
         .mut_subcommand("serve", |serve| serve.display_name("trellis-serve"))
         .mut_subcommand("config", |config| {

@@ -1,11 +1,13 @@
-//! How much memory this process may have: what its control group and all groups above it allow, or
-//! what the machine has.
+//! Determines how much memory this process may use, and derives limits from it.
+//!
+//! The available memory is the minimum of the system's total and the limits of the process's cgroup and its ancestors.
+//! Both versions of cgroups are supported.
 
 use std::{fs, path::Path};
 
 use trellis_types::limits;
 
-/// What the kernel says for "no limit" in version 1: the largest number of whole pages.
+/// A limit of at least this many bytes means "unlimited". cgroup v1 reports that as the largest whole number of pages.
 const NO_LIMIT: u64 = 1 << 62;
 
 /// What even the smallest node needs in addition to its jobs and to the buffers that scale with its memory.
@@ -13,24 +15,25 @@ const FIXED_BYTES: u64 = 64 * 1024 * 1024;
 /// Caches, write buffers and connections take a quarter of the memory under load. Storage stops growing at 2 GiB.
 const BUFFER_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-/// As many jobs as so many bytes of memory hold.
+/// Returns how many jobs fit into `bytes` of memory after overhead. The result is at least 1,000 and at most
+/// [`limits::JOBS_MAX_DEFAULT`].
 pub(crate) fn jobs_max(bytes: u64) -> u64 {
     let overhead = (FIXED_BYTES + BUFFER_BYTES_MAX.min(bytes / 4)).max(bytes / 5);
     (bytes.saturating_sub(overhead) / limits::JOB_MEMORY_BYTES)
         .clamp(1_000, limits::JOBS_MAX_DEFAULT)
 }
 
-/// The size of a buffer that may use this fraction of the memory, up to `max`.
+/// Returns `bytes / divisor`, but at most `max`. It scales buffer sizes and other limits to the node's memory.
 pub(crate) fn share(bytes: u64, divisor: u64, max: usize) -> usize {
     usize::try_from(bytes / divisor).map_or(max, |share| share.min(max))
 }
 
-/// Bytes that this process may use; `None` if the system does not say.
+/// Returns the bytes of memory that this process may use, or `None` if the system does not report them.
 pub(crate) fn available() -> Option<u64> {
     available_under(Path::new("/"))
 }
 
-/// The same of a system whose files are below `root`.
+/// Like [`available`], but reads `proc` and `sys` under `root`, which tests replace.
 fn available_under(root: &Path) -> Option<u64> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let system_total = read("proc/meminfo")
@@ -46,15 +49,15 @@ fn available_under(root: &Path) -> Option<u64> {
     limits.chain(system_total).min()
 }
 
-/// A line of `/proc/self/cgroup`: a hierarchy, and which group of it this process is in.
+/// A line of `/proc/self/cgroup`, which names this process's cgroup in one hierarchy.
 struct Cgroup<'a> {
-    /// Version 2 has one hierarchy for all controllers.
+    /// Whether this is the cgroup v2 hierarchy, which all controllers share.
     is_unified: bool,
     path: &'a str,
 }
 
 impl<'a> Cgroup<'a> {
-    /// `None` if that hierarchy limits no memory.
+    /// Returns `None` if the line is malformed, or describes a v1 hierarchy without the memory controller.
     fn parse(line: &'a str) -> Option<Self> {
         let mut parts = line.splitn(3, ':');
         let (number, controllers, path) = (parts.next()?, parts.next()?, parts.next()?);
@@ -64,9 +67,10 @@ impl<'a> Cgroup<'a> {
     }
 }
 
-/// The least of what the group and those above it allow, as far as they can be seen from here.
+/// Returns the lowest memory limit of `cgroup` and those of its ancestors that are visible under the mount point.
+/// `mounts` is the contents of `/proc/self/mountinfo`.
 fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<u64> {
-    // … ROOT MOUNT-POINT OPTIONS … - TYPE SOURCE SUPER-OPTIONS
+    // A line has the form: ID PARENT DEVICE ROOT MOUNT-POINT OPTIONS … - TYPE SOURCE SUPER-OPTIONS
     let (mount_root, mount_point) = mounts.lines().find_map(|line| {
         let (mount_fields, fs_fields) = line.split_once(" - ")?;
         let mut fs_fields = fs_fields.split(' ');
@@ -81,7 +85,7 @@ fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<u64> {
         is_match.then_some((mount_fields.next()?, mount_fields.next()?))
     })?;
     let mount_point = root.join(mount_point.trim_start_matches('/'));
-    // In a container the mount may begin at the container's own group.
+    // In a container, the root of the mount may be the container's own cgroup.
     let relative_path = match mount_root {
         "/" => cgroup.path,
         mount_root => cgroup.path.strip_prefix(mount_root).unwrap_or_default(),
@@ -106,7 +110,7 @@ mod tests {
 
     const MIB: u64 = 1024 * 1024;
 
-    /// A machine of 1 GiB with these files.
+    /// Returns the available memory of a simulated system that has 1 GiB and these files.
     fn available_with(files: &[(&str, &str)]) -> Option<u64> {
         let root = tempfile::tempdir().expect("a directory");
         let meminfo = (

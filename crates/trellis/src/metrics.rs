@@ -1,3 +1,5 @@
+//! Collects the metrics that are computed at scrape time, from the node's status and its state machine.
+
 use std::{
     fs,
     sync::{Arc, OnceLock},
@@ -14,16 +16,17 @@ use trellis_wire::beanstalk::StatsCounter;
 
 use crate::serve::backups::BackupSource;
 
-/// Tubes that have a label of their own in the metrics: each costs the scraper five series.
+/// The number of tubes that get their own labeled metrics. Each adds up to seven time series.
 const LABELED_TUBES_MAX: usize = 200;
 
-/// Tubes that are visited for the figures of the cluster, while its state stands still: a fraction of a millisecond.
+/// The number of tubes that a scrape inspects, in order of creation. The state machine is locked meanwhile, which takes
+/// a fraction of a millisecond at this limit.
 const SCANNED_TUBES_MAX: usize = 1_000;
 
-/// Queues that have counters of their own: each costs the scraper 47 series.
+/// The number of managed queues that get their own labeled metrics. Each adds about 50 time series.
 const LABELED_QUEUES_MAX: usize = 100;
 
-/// Gathers what the metrics show of a node, when they are asked for.
+/// Collects a node's metrics for each scrape. It exists before the node has started.
 pub(crate) struct MetricsCollector {
     node: Arc<OnceLock<Node>>,
     push: Arc<OnceLock<Push>>,
@@ -33,7 +36,7 @@ pub(crate) struct MetricsCollector {
 }
 
 impl MetricsCollector {
-    /// Of that node, whose door counts `errors` and lets in at most so many clients.
+    /// `errors` counts the error replies of the beanstalkd frontend, and `connections_max` is its connection limit.
     pub(crate) fn new(
         node: Arc<OnceLock<Node>>,
         push: Arc<OnceLock<Push>>,
@@ -50,13 +53,13 @@ impl MetricsCollector {
         }
     }
 
-    /// The figures of now; `None` while there is no node.
+    /// Returns the current metrics, or `None` if the node or its state machine is not available.
     pub(crate) fn collect(&self) -> Option<Metrics> {
         let node = self.node.get()?;
         let status = node.cluster().status();
         let counters = node.data_plane().counters();
-        // One short look; no more than some tubes are visited.
-        // The machine's own time stands still while nobody does anything.
+        // The state machine's time advances only with log entries, so an idle cluster needs the node's estimate of
+        // cluster time.
         let cluster_time = node.data_plane().cluster_time().unwrap_or_default();
         let (server, tubes, queues) = node.data_plane().with_machine(|machine| {
             let now = cluster_time.max(machine.now());
@@ -110,7 +113,7 @@ impl MetricsCollector {
             peers: peer_metrics(&status),
             other_tubes_jobs: tubes.unlabeled_jobs(&server),
             tubes: tubes.labeled,
-            // The certificates are there before a node is.
+            // The caller adds the TLS metrics, because the certificates are loaded before the node exists.
             tls: Vec::new(),
             queues,
             all_queues: Some(node.data_plane().queue_metrics(|all| QueueMetrics {
@@ -128,8 +131,8 @@ impl MetricsCollector {
     }
 }
 
-/// Figures of a process that has no node: it is starting, or it `is_out`, quarantined. What is
-/// missing sets off no alert.
+/// Returns the metrics of a process that has no node, because it is starting or quarantined. The gauges for readiness
+/// and quarantine are included, since a missing series triggers no alert.
 pub(crate) fn without_node(name: &str, is_quarantined: bool) -> Metrics {
     Metrics {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -186,7 +189,7 @@ fn health_gauges(health: &QueueHealth) -> [(&'static str, &'static str, i64); 4]
     ]
 }
 
-/// What happened in the queues with most operations, of the first tubes.
+/// Returns the metrics of the managed queues with the most operations, among the first [`SCANNED_TUBES_MAX`] tubes.
 fn busiest_queues(machine: &Machine, data_plane: &DataPlane, now: Timestamp) -> Vec<QueueMetrics> {
     let queues = machine.tubes().take(SCANNED_TUBES_MAX);
     let queues = queues.filter(|name| machine.is_queue(name));
@@ -234,13 +237,14 @@ fn history_gauges(machine: &Machine) -> [(&'static str, &'static str, i64); 2] {
     ]
 }
 
-/// What was found in the first tubes.
+/// The result of inspecting the first [`SCANNED_TUBES_MAX`] tubes.
 #[derive(Default)]
 struct TubeScan {
-    /// Those that have figures of their own.
+    /// The first [`LABELED_TUBES_MAX`] tubes, which get their own time series.
     labeled: Vec<TubeMetrics>,
+    /// The number of paused tubes.
     paused: i64,
-    /// In seconds.
+    /// The highest age of any tube's next ready job, in seconds.
     max_ready_age: u64,
 }
 
@@ -284,7 +288,7 @@ impl TubeScan {
         ]
     }
 
-    /// Jobs by state that are in none of the tubes shown.
+    /// Counts the ready, reserved, delayed and buried jobs of the tubes that have no time series of their own.
     fn unlabeled_jobs(&self, server: &ServerView) -> [u64; 4] {
         let mut remaining = [server.ready, server.reserved, server.delayed, server.buried];
         for tube in &self.labeled {
@@ -296,9 +300,9 @@ impl TubeScan {
     }
 }
 
-/// Memory of this process that is in RAM.
+/// Returns the resident set size of this process.
 fn resident_bytes() -> Option<u64> {
-    // Its second field, in pages (proc_pid_statm(5)).
+    // The second field is the resident set size in pages (proc_pid_statm(5)).
     let statm = fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)

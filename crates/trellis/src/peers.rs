@@ -1,4 +1,4 @@
-//! Other nodes, as a command sees them that works on the folder of one that does not run.
+//! Queries other nodes on behalf of `restore` and `recover`, which run while the local node is stopped.
 
 use trellis_consensus::Member;
 use trellis_node::membership::{SurveyResponse, survey};
@@ -10,10 +10,10 @@ use crate::{
     settings::Settings,
 };
 
-/// Who was asked, and what came of it.
+/// Each queried member, with its response or the reason why there was none.
 pub(crate) type PeerResponses = Vec<(Member, Result<SurveyResponse, String>)>;
 
-/// Asks them who they are.
+/// Asks `members` for their identity and Raft state, using the node's peer TLS settings.
 pub(crate) fn survey_blocking(
     settings: &Settings,
     members: Vec<Member>,
@@ -26,7 +26,8 @@ pub(crate) fn survey_blocking(
     Ok(runtime.block_on(survey(network, members)))
 }
 
-/// All that the configuration names; their ids are not known.
+/// Returns the other nodes that `initial_members` and `join` list. Their node IDs are unknown and have the default
+/// value.
 pub(crate) fn configured(settings: &Settings) -> Vec<Member> {
     let initial = settings.initial_members.iter();
     let initial = initial.filter(|(name, _)| **name != settings.name);

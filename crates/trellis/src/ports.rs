@@ -1,19 +1,20 @@
-/// The ports of a node of `trellis local`: clients at the base, peers one above, admin two above, the HTTP API three
-/// above; the next node ten above.
+//! The port numbers of the nodes of `trellis local`.
+
+/// The four consecutive ports of a node. Each node's ports are ten higher than those of the previous node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ports {
-    /// Clients connect here.
+    /// The beanstalkd port.
     pub clients: u16,
-    /// The other nodes connect here.
+    /// The port for other nodes.
     pub peers: u16,
-    /// Health, metrics and the admin interface.
+    /// The port for health checks, metrics and administration.
     pub admin: u16,
-    /// The HTTP API of managed queues.
+    /// The port of the HTTP API.
     pub api: u16,
 }
 
 impl Ports {
-    /// The ports of node `index`; `None` if they are beyond 65535.
+    /// Returns the ports of node `index`, or `None` if one would exceed 65535.
     pub(crate) fn for_node(base: u16, index: u16) -> Option<Self> {
         let clients = index.checked_mul(10)?.checked_add(base)?;
         Some(Self {

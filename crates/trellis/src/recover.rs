@@ -1,4 +1,9 @@
-//! `trellis recover`: one node goes on alone when a majority of its cluster is lost.
+//! `trellis recover`: turns a surviving node into the first node of a new cluster, after a majority is permanently
+//! lost.
+//!
+//! The command opens the stopped node's data directory and queries the other members. Recovery can lose acknowledged
+//! changes, so it is refused if the responses show a better option, such as a cluster that still has a majority or a
+//! survivor with a newer log. Without `--give-up`, the command only prints a report.
 
 use std::path::Path;
 
@@ -19,7 +24,7 @@ use crate::{
     utc,
 };
 
-/// `trellis recover`
+/// Runs `trellis recover`.
 pub(crate) fn run(
     args: &ServeArgs,
     give_up: Option<&str>,
@@ -104,7 +109,7 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// All other members, where the survivor last knew them.
+/// Queries all other members, at the addresses in the survivor's stored membership.
 fn survey_members(
     settings: &Settings,
     survivor: &OfflineReplica,
@@ -117,7 +122,7 @@ fn survey_members(
     )
 }
 
-/// Those who are still what the survivor's membership says.
+/// Returns the members that responded with the expected node ID and the survivor's cluster ID.
 fn responding_members<'a>(
     survivor: &OfflineReplica,
     responses: &'a PeerResponses,
@@ -129,7 +134,7 @@ fn responding_members<'a>(
         .filter(move |(member, response)| response.node == member.id && response.cluster == cluster)
 }
 
-/// Why the cluster is not to be given up, and what helps instead.
+/// Returns why this node must not be recovered, with advice on what to do instead, or `None` if it may be.
 fn refusal_reason(
     survivor: &OfflineReplica,
     responses: &PeerResponses,
@@ -147,7 +152,8 @@ fn refusal_reason(
         ));
     }
     if survivor.is_ahead() {
-        // The others have newer terms, but their logs lack committed entries.
+        // This node has committed entries that the others lack, so their newer terms do not matter. They only have to
+        // be stopped.
         let running = responding.first();
         return running.map(|(member, _)| {
             format!(
@@ -157,7 +163,8 @@ fn refusal_reason(
         });
     }
     let available = responding.iter().map(|(member, _)| member.id).chain([me]);
-    // Alone and quarantined: an earlier call ended before the quarantine did.
+    // A quarantined node that is a majority by itself may be recovered. An earlier recovery may have been interrupted
+    // before it lifted the quarantine.
     let is_startable = survivor.quarantine_reason().is_none() || !responding.is_empty();
     if is_startable && survivor.membership().is_majority(&available.collect()) {
         let names: Vec<&str> = responding
@@ -193,7 +200,7 @@ fn refusal_reason(
     }
 }
 
-/// By term, then index: who could be elected.
+/// Compares the ends of two logs as a Raft election does: by term, and then by index.
 fn is_newer(theirs: Option<Position>, ours: Position) -> bool {
     let rank = |position: Position| (position.term, position.index);
     theirs.is_some_and(|theirs| rank(theirs) > rank(ours))

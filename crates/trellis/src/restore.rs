@@ -1,4 +1,4 @@
-//! `trellis restore`: a backup becomes the first node of a new cluster.
+//! `trellis restore`: creates the first node of a new cluster from a backup.
 
 use std::{
     path::Path,
@@ -21,12 +21,13 @@ use crate::{
     utc,
 };
 
-/// How long the other initial members are waited for; whoever runs this before each start tries again.
+/// How long `--if-empty` waits for the other configured nodes to respond. It then fails with [`Exit::Temporary`], so
+/// that its caller can retry.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(600);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// `trellis restore`
+/// Runs `trellis restore`.
 pub(crate) fn run(
     file: &Path,
     if_empty: bool,
@@ -45,7 +46,7 @@ pub(crate) fn run(
         return Ok(());
     }
     crate::serve::restrict_umask();
-    // A failed restore leaves the data directory empty, so an older backup can follow.
+    // A failed restore leaves the data directory empty, so an older backup can be tried next.
     backup::with_latest(file, |file| restore_file(file, &settings, as_json))
 }
 
@@ -93,11 +94,12 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
     Ok(())
 }
 
-/// Why there is nothing to restore here, for what runs before each start.
+/// Returns why `--if-empty` should skip the restore, or `None` if the restore should proceed.
 ///
 /// # Errors
 ///
-/// The others' cluster lives: a restored one would do the same jobs beside it.
+/// Without `if_empty`, it fails if another configured node belongs to a cluster, because both clusters would run the
+/// same jobs. With `if_empty`, it fails if a configured node does not respond within [`MEMBERS_TIMEOUT`].
 fn skip_reason(settings: &Settings, if_empty: bool) -> Result<Option<String>, Failure> {
     let dir = &settings.data_dir;
     if if_empty && contains_node(dir) {

@@ -1,4 +1,8 @@
-//! `trellis serve`: one node, from the first line of its configuration to its last goodbye.
+//! `trellis serve`: runs one node.
+//!
+//! This module does what precedes the async runtime: it loads the configuration, starts logging, fits the connection
+//! limits to memory and file descriptors, binds the ports, switches the user and reads the certificates. [`startup`]
+//! then opens storage and runs the node, and [`shutdown`] bounds the time that exiting takes.
 
 pub(crate) mod backups;
 mod removed;
@@ -29,11 +33,7 @@ use crate::{
     telemetry,
 };
 
-/// Runs one node until it is told to stop, or has to.
-///
-/// # Errors
-///
-/// Every way in which a node does not start or does not go on; see [`Exit`].
+/// Runs one node until a signal stops it or it fails. The [`Exit`] code of an error identifies the cause.
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
         die_with_parent(parent)?;
@@ -56,7 +56,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     let connections = fit_to_memory(settings.memory_bytes_max, settings.connections_max);
     settings.connections_max = fit_to_descriptors(descriptors, connections);
 
-    // Whatever can be refused is refused before anything is written.
+    // Ports and certificates are checked before the data directory is opened, so that an error in them leaves it
+    // untouched.
     let sockets = socket_activation::inherited_sockets()?;
     let frontend = if sockets.is_empty() {
         Frontend::bind(frontend_settings(&settings))
@@ -65,7 +66,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
         Frontend::inherit(frontend_settings(&settings), sockets)
     }
     .map_err(|error| Failure::new(Exit::System, format!("{error} (listen)")))?;
-    // Clients' sockets are as the operator's umask wants them; the data folder is for this user alone.
+    // The clients' Unix sockets were created with the operator's umask. The data directory must be private to this
+    // user.
     restrict_umask();
     let bind_failure = |key: &str, address, error: io::Error| {
         let reason = match error.kind() {
@@ -93,13 +95,14 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
         ApiPort::bind(adf.address).map_err(|error| bind_failure("adf_listen", adf.address, error))
     });
     let adf = adf.transpose()?;
-    // Taken for good when storage is open; here only so that a mistake is told in time.
+    // This listener is dropped at once, and only reports a port conflict early. The node binds the port after opening
+    // storage.
     TcpListener::bind(settings.peer_listen)
         .map_err(|error| bind_failure("peer_listen", settings.peer_listen, error))?;
     if let Some(user) = &settings.user {
         become_user(user)?;
     }
-    // Read again later, so the user that this process is by now has to be able to.
+    // Certificates and tokens are reloaded later, so they must be readable after the switch of user.
     let security = PortSecurity::open(&settings)?;
     security::warn_if_admin_is_open(&settings);
     let frontend = frontend.with_tls(security.client_handshakes.clone());
@@ -154,7 +157,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
         Ok(()) => Exit::Done,
         Err(failure) => failure.exit,
     });
-    // Tasks that are still there hold nothing that is not on disk.
+    // The remaining tasks have nothing left to persist, so there is no need to wait for them.
     runtime.shutdown_background();
     if result.is_ok() {
         tracing::info!("stopped");
@@ -162,36 +165,39 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     result
 }
 
-/// The HTTP API of a node that has one.
+/// The bound port of the HTTP API, and the settings with which it is served.
 struct ApiListener {
     port: ApiPort,
     settings: ApiSettings,
 }
 
-/// The port for clients of Adf.QueueServer, of a node that has one.
+/// The bound port for Adf.QueueServer clients, and the settings with which it is served.
 struct AdfListener {
     port: ApiPort,
     settings: ApiSettings,
     pulls: AdfSettings,
 }
 
-/// What this process makes from now on is for its own user alone: jobs are private.
+/// Makes the files that this process creates from now on accessible only to its user, because jobs are private data.
 pub(crate) fn restrict_umask() {
     use rustix::fs::Mode;
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }
 
-/// Threads that run tasks on a machine with `cores`: half as many. Log, state and RocksDB's own work
-/// have threads beside them, and every hand-over from one worker to another costs more than most
-/// tasks do; what may take long goes to other threads anyway.
+/// Returns the number of Tokio worker threads: half the cores, rounded up.
+///
+/// The log, the state store and RocksDB have their own threads, and slow work runs on other threads too. Moving a task
+/// between workers costs more than most tasks do.
 fn worker_threads(cores: usize) -> usize {
     cores.div_ceil(2)
 }
 
-/// Descriptors beside those of clients: files of storage, peers, listeners.
+/// The file descriptors that beanstalkd clients must leave for storage, peers and listeners. With a low descriptor
+/// limit, half of it is reserved instead.
 const RESERVED_DESCRIPTORS: usize = 1_024;
 
-/// Raises the number of descriptors to what the system lets this process have; `None` is without end.
+/// Tries to raise the soft limit on file descriptors to the hard limit. Returns the resulting limit, or `None` if it is
+/// unlimited.
 fn raise_descriptor_limit() -> Option<usize> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
@@ -206,8 +212,8 @@ fn raise_descriptor_limit() -> Option<usize> {
     available.and_then(|available| usize::try_from(available).ok())
 }
 
-/// How many connections may be allowed: storage that is refused a descriptor is storage that failed, so clients must
-/// not be able to use them up.
+/// Lowers `connections_max` so that clients cannot use up the file descriptors. Storage would treat a failure to open a
+/// file as a disk failure.
 fn fit_to_descriptors(descriptors: Option<usize>, connections_max: usize) -> usize {
     let Some(available) = descriptors else {
         return connections_max;
@@ -223,8 +229,10 @@ fn fit_to_descriptors(descriptors: Option<usize>, connections_max: usize) -> usi
     allowed.min(connections_max)
 }
 
-/// How many beanstalkd connections fit. An idle one takes about 8 KiB with its socket, and a busy one three times as
-/// much outside the shared budgets, but jobs may use most of the memory.
+/// Lowers `connections_max` to one connection per 64 KiB of memory.
+///
+/// An idle connection takes about 8 KiB including its socket, and a busy one three times as much outside the shared
+/// budgets. Most of the memory must remain available for jobs.
 fn fit_to_memory(bytes: u64, connections_max: usize) -> usize {
     let allowed = crate::memory::share(bytes, 64 * 1024, connections_max);
     if allowed < connections_max {
@@ -237,31 +245,32 @@ fn fit_to_memory(bytes: u64, connections_max: usize) -> usize {
     allowed
 }
 
-/// Connections that leave enough of `descriptors` for everything else.
+/// Returns how many beanstalkd connections fit into `descriptors` after [`RESERVED_DESCRIPTORS`] are set aside.
 fn client_connections(descriptors: usize) -> usize {
     descriptors.saturating_sub(RESERVED_DESCRIPTORS.min(descriptors / 2))
 }
 
-/// Connections of the HTTP API: a quarter of the descriptors that beanstalkd clients leave.
+/// Returns the connection limit of the HTTP API: a quarter of the descriptors that beanstalkd clients leave, up to
+/// [`limits::API_CONNECTIONS_MAX`].
 fn api_connections(descriptors: Option<usize>, clients: usize) -> usize {
     let remaining = descriptors.map_or(usize::MAX, |available| available.saturating_sub(clients));
     (remaining / 4).min(limits::API_CONNECTIONS_MAX)
 }
 
-/// Ends this process when its parent ends.
+/// Asks the kernel to send SIGTERM to this process when `parent` exits.
 fn die_with_parent(parent: i32) -> Result<(), Failure> {
     use rustix::process::{Signal, getppid, set_parent_process_death_signal};
     let parent_exited = || Failure::new(Exit::System, "the parent process has exited");
     set_parent_process_death_signal(Some(Signal::TERM))
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
-    // It may have ended before we asked to be told.
+    // The parent may have exited before the signal was requested.
     match getppid() {
         Some(pid) if pid.as_raw_nonzero().get() == parent => Ok(()),
         _ => Err(parent_exited()),
     }
 }
 
-/// Gives up this user's rights for those of `name`, and of its groups.
+/// Switches to the user `name` and that user's groups.
 fn become_user(name: &str) -> Result<(), Failure> {
     let to_failure = |reason: String| {
         Failure::new(
@@ -289,6 +298,7 @@ fn frontend_settings(settings: &Settings) -> FrontendSettings {
         settings::Listen::Unix(path) => Listen::Unix(path.clone()),
     });
     let (idle, interval, probes) = settings.keepalive;
+    // A buffer scales with memory, but holds at least four bodies of the maximum size unless that exceeds `max`.
     let buffer = |divisor, max: usize| {
         let bodies = (settings.body_bytes_max as usize).saturating_mul(4);
         crate::memory::share(settings.memory_bytes_max, divisor, max).max(bodies.min(max))
@@ -316,7 +326,8 @@ fn frontend_settings(settings: &Settings) -> FrontendSettings {
     }
 }
 
-/// The file that says which process serves a data folder, for as long as it does.
+/// The `pid` file in the data directory, which holds the ID of the process that uses the directory. Dropping this value
+/// removes the file.
 struct PidFile(std::path::PathBuf);
 
 impl PidFile {
@@ -334,7 +345,7 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // A file that stays names a process that is gone; nobody trusts it alone.
+        // A leftover file is harmless, because it is not what locks the directory.
         let _ = fs::remove_file(&self.0);
     }
 }

@@ -1,3 +1,5 @@
+//! Validates a [`Config`] and converts it to typed [`Settings`].
+
 mod api;
 mod checks;
 mod outgoing;
@@ -21,101 +23,96 @@ use checks::{
 };
 pub(crate) use security::SecuritySettings;
 
-/// What the configuration means: checked once at start-up. Holding one is the proof.
+/// A node's validated settings. [`Settings::check`] creates them once, at startup.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    /// This node's name.
+    /// The node's name, which defaults to the host name.
     pub name: String,
-    /// The data folder.
     pub data_dir: PathBuf,
-    /// Where clients connect; at least one.
+    /// The listeners for beanstalkd clients. There is at least one.
     pub listen: Vec<Listen>,
-    /// Where peers connect.
+    /// The address on which this node listens for other nodes.
     pub peer_listen: SocketAddr,
-    /// The peer address as others reach it.
+    /// The `HOST:PORT` that this node advertises to other nodes.
     pub peer_address: String,
-    /// Where the admin port is.
     pub admin_listen: SocketAddr,
-    /// How the ports are protected.
+    /// The allow lists, authentication and TLS of the ports.
     pub security: SecuritySettings,
-    /// Where the HTTP API is; `None` without.
+    /// `None` if the HTTP API is disabled.
     pub api: Option<ApiPortSettings>,
-    /// Where clients of Adf.QueueServer connect; `None` without.
+    /// `None` if the port for Adf.QueueServer clients is disabled.
     pub adf: Option<AdfPortSettings>,
-    /// What this node may send by itself.
+    /// The settings of webhooks and schedules.
     pub push: PushSettings,
-    /// Name → peer address of every node of the first boot; this node among them, unless it joins.
+    /// The peer addresses of the founding members, by name. It includes this node if `join` is empty.
     pub initial_members: BTreeMap<String, String>,
-    /// Peer addresses of a cluster to join.
+    /// The peer addresses of an existing cluster to join.
     pub join: Vec<String>,
-    /// Whether a node that was removed joins again when it is started again.
+    /// Whether a removed node joins again as a new member after a restart.
     pub rejoin: bool,
-    /// Longest job body in bytes.
+    /// The maximum size of a job body.
     pub body_bytes_max: u32,
-    /// Client connections of this node.
+    /// The maximum number of beanstalkd connections. `serve` lowers it to fit the memory and file descriptor limits.
     pub connections_max: usize,
-    /// Bytes of memory that this node may use.
+    /// The node's memory budget, either configured or detected.
     pub memory_bytes_max: u64,
-    /// Whether reads are answered without asking the leader.
+    /// Whether reads are served without confirmation by the leader.
     pub reads_local: bool,
-    /// How long a silent node keeps its sessions.
+    /// How long an unreachable node keeps its sessions.
     pub node_lease: Duration,
-    /// How long reservations outlast the node of their client.
+    /// How long a reservation lasts after its client's node has failed.
     pub keep_reservations: KeepReservations,
-    /// How long a command waits for a majority.
+    /// How long a command waits for a majority before it fails.
     pub commit_timeout: Duration,
-    /// Interval of heartbeats.
+    /// The interval between Raft heartbeats.
     pub heartbeat: Duration,
-    /// Shortest and longest election time-out.
+    /// The minimum and maximum election timeout.
     pub election: (Duration, Duration),
-    /// Free bytes below which puts are refused, and the share of the disk in percent.
+    /// The free space below which the disk counts as low, in bytes and as a percentage of the disk. The smaller one
+    /// applies.
     pub disk_low: (u64, u8),
-    /// Longest step of the cluster's clock at a cold start.
+    /// The maximum advance of cluster time after a restart of all nodes.
     pub downtime_max: Duration,
-    /// Keep-alive of client sockets: idle, interval, probes.
+    /// TCP keepalive for client sockets: the idle time, the interval between probes, and the number of probes.
     pub keepalive: (Duration, Duration, u32),
-    /// TCP user time-out of client sockets.
+    /// The `TCP_USER_TIMEOUT` of client sockets.
     pub user_timeout: Duration,
-    /// Bound of a drain.
+    /// How long a graceful shutdown waits for requests and running jobs.
     pub drain_timeout: Duration,
-    /// Become this user once bound.
+    /// The user to switch to after binding the ports.
     pub user: Option<String>,
-    /// A tracing filter.
+    /// A `tracing` filter, such as `info`.
     pub log: String,
-    /// Whether the log is JSON.
+    /// Whether log lines are JSON instead of text.
     pub log_json: bool,
-    /// What will go wrong one day. `config check` refuses it; a node that an earlier version started with it starts, and
-    /// warns.
+    /// Settings that are likely to cause failures later. `config check` rejects them. `serve` only logs them, because
+    /// earlier releases accepted them and an upgraded node must still start.
     pub warnings: Vec<ConfigError>,
 }
 
-/// What a node needs at least, and a little for jobs.
+/// The smallest configurable memory budget. It covers a node's overhead and leaves a little for jobs.
 pub(crate) const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
-/// Of a system that does not say what there is.
+/// The memory budget if none is configured and the system does not report its memory.
 const MEMORY_BYTES_FALLBACK: u64 = 1024 * 1024 * 1024;
 
-/// One address that clients connect to.
+/// An address on which the node accepts beanstalkd clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Listen {
-    /// A TCP address; port 0 lets the system choose.
+    /// A TCP address. With port 0, the system chooses the port.
     Tcp(SocketAddr),
-    /// The same with TLS.
+    /// A TCP address whose clients must use TLS.
     Tls(SocketAddr),
-    /// A Unix stream socket; a stale socket file is replaced.
+    /// A Unix stream socket. A stale socket file is replaced.
     Unix(PathBuf),
 }
 
 impl Settings {
-    /// Checks what was said.
-    ///
-    /// # Errors
-    ///
-    /// The first mistake, with the place where its key was said.
+    /// Validates the configuration, and returns the first error together with the source of its value.
     pub(crate) fn check(loaded: &LoadedConfig) -> Result<Self, ConfigError> {
         Self::check_config(&loaded.config).map_err(|error| loaded.add_source(error))
     }
 
-    /// The configuration with what stands for an empty key.
+    /// Returns `config` with the derived values of `name`, `peer_address` and `memory_bytes_max` filled in.
     pub(crate) fn effective_config(&self, config: Config) -> Config {
         Config {
             name: self.name.clone(),
@@ -189,7 +186,8 @@ impl Settings {
             check_host_port("join", text)?;
         }
         let mut join = config.join.clone();
-        // Lets all nodes share one configuration, including those that are added later.
+        // With `rejoin`, a node that is not an initial member joins those members. All nodes can then share one
+        // configuration, including those that are added later.
         if config.rejoin && join.is_empty() && !initial_members.contains_key(&name) {
             join = std::mem::take(&mut initial_members).into_values().collect();
         }

@@ -1,3 +1,8 @@
+//! Logging to standard error, and the final line that gives the reason for an exit.
+//!
+//! Error messages bypass the log filter, but use the log's format. After a fatal error the log is muted, so that the
+//! reason remains the last line.
+
 use std::{
     io::{self, IsTerminal as _, Write},
     sync::atomic::{AtomicBool, Ordering},
@@ -18,20 +23,22 @@ use crate::{
     settings::Settings,
 };
 
-/// Whether whoever reads standard error expects JSON on every line.
+/// Whether error messages outside the log are printed as JSON.
 static JSON_OUTPUT: AtomicBool = AtomicBool::new(false);
 
-/// From now on also what is said beside the log, as the reason why the process ends, is JSON.
+/// Makes [`print_error`] write JSON from now on. It can be called before logging starts, so that a validation error is
+/// JSON too.
 pub(crate) fn enable_json() {
     JSON_OUTPUT.store(true, Ordering::SeqCst);
 }
 
-/// The reason why the process ends: its last line on standard error.
+/// Prints why the process exits. This should be its last line on standard error.
 pub(crate) fn print_exit_reason(failure: &Failure) {
     print_error(&failure.message, Some(failure.exit));
 }
 
-/// A line beside the log, in the log's format and in one piece.
+/// Writes a message to standard error in one call, bypassing the log filter and muting. In JSON it has the level
+/// `ERROR`, and includes `exit` if that is given.
 pub(crate) fn print_error(message: &str, exit: Option<Exit>) {
     let line = if JSON_OUTPUT.load(Ordering::SeqCst) {
         let mut now = String::new();
@@ -45,25 +52,25 @@ pub(crate) fn print_error(message: &str, exit: Option<Exit>) {
     } else {
         format!("trellis: {message}\n")
     };
-    // `eprintln!` would panic where nobody hears it any more.
+    // `eprintln!` would panic if standard error is closed.
     let _ = io::stderr().write_all(line.as_bytes());
 }
 
-/// Whether [`speak_json`] was called.
+/// Returns whether [`enable_json`] was called.
 pub(crate) fn is_json_enabled() -> bool {
     JSON_OUTPUT.load(Ordering::SeqCst)
 }
 
-/// Sends what is logged to standard error, with colours on a terminal only. `tag` stands before
-/// each line when several nodes share one terminal.
+/// Starts logging to standard error, with colors only on a terminal. `tag` prefixes each line of a text log, to
+/// distinguish nodes that share a terminal.
 pub(crate) fn init_logging(settings: &Settings, tag: Option<String>) {
-    // Checked when the settings were made; should it fail all the same, the default will do.
+    // The filter has been validated. If it fails anyway, the default filter applies.
     let filter = EnvFilter::try_new(with_quiet_libraries(&settings.log)).unwrap_or_default();
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(io::stderr().is_terminal())
         .with_target(false)
-        // A standard error that nobody reads any more is no reason to panic.
+        // The subscriber reports its own errors with `eprintln!`, which panics if standard error is closed.
         .log_internal_errors(false)
         .with_writer(TaggedStderr {
             tag: tag.filter(|_| !settings.log_json),
@@ -78,23 +85,24 @@ pub(crate) fn init_logging(settings: &Settings, tag: Option<String>) {
     }
 }
 
-/// What openraft's lines are filtered by.
+/// The `tracing` target of openraft's messages.
 const OPENRAFT_TARGET: &str = "openraft";
 
 static MUTED: AtomicBool = AtomicBool::new(false);
 
-/// From now on nothing is logged: the reason why the process ends is to be the last line, and other threads see the
-/// consequences of it before they are gone.
+/// Discards all further log lines. Other threads may still log the consequences of a fatal error, but its reason must
+/// be the last line.
 pub(crate) fn mute_logging() {
-    // Whoever is writing a line has the lock until it is written, so none comes later.
+    // A writer checks the flag and writes its line under this lock, so no line can appear after this function returns.
     let _stderr = io::stderr().lock();
     MUTED.store(true, Ordering::SeqCst);
 }
 
-/// openraft tells every vote and every failed attempt in its own words; what an operator needs to know of it is
-/// said by us. Its module `raft` adds an error each time that nobody waits any more for what it was asked, as when a
-/// client hangs up in the middle of a read; whoever does wait is told by what it returns. Whoever names it in the
-/// filter gets what they ask for. rustls warns of whatever clients send that is odd, at each connection.
+/// Adds directives that quiet openraft and rustls, unless `filter` mentions them.
+///
+/// openraft logs every vote and failed attempt, and Trellis reports the relevant events itself. `openraft::raft` also
+/// logs an error whenever a caller stops waiting for a result, as when a client disconnects during a read. Callers that
+/// do wait get errors as return values. rustls warns about every connection that sends invalid data.
 fn with_quiet_libraries(filter: &str) -> String {
     let mut quiet = String::new();
     if !filter.contains(OPENRAFT_TARGET) {
@@ -108,12 +116,12 @@ fn with_quiet_libraries(filter: &str) -> String {
     quiet + filter
 }
 
-/// Standard error, with a tag before each line.
+/// A log destination that writes to standard error, with an optional tag before each line.
 struct TaggedStderr {
     tag: Option<String>,
 }
 
-/// One line on its way; written with one call, so that the lines of several processes do not mix.
+/// Buffers one log line and writes it in one call when dropped, so that the lines of several processes do not mix.
 struct LineBuffer {
     bytes: Vec<u8>,
 }
@@ -148,7 +156,7 @@ impl Drop for LineBuffer {
         if MUTED.load(Ordering::SeqCst) {
             return;
         }
-        // Nowhere to complain if standard error is gone.
+        // A failure to write to standard error cannot be reported anywhere.
         let _ = stderr.write_all(&self.bytes);
     }
 }
@@ -157,7 +165,7 @@ impl Drop for LineBuffer {
 mod tests {
     use super::*;
 
-    /// With hundreds of lines at ERROR a healthy node looks like a broken one.
+    /// Hundreds of such lines at the level `ERROR` would make a healthy node look broken.
     #[test]
     fn openraft_errors_about_abandoned_requests_are_filtered() {
         let filter = EnvFilter::try_new(with_quiet_libraries("info")).expect("a valid filter");

@@ -1,4 +1,6 @@
-//! `trellis token`: who may change a cluster.
+//! `trellis token`: creates, lists and revokes access tokens.
+//!
+//! This module creates the tokens that are stored in an access file. `trellis_cli` implements the rest.
 
 use std::{
     fs::OpenOptions,
@@ -16,7 +18,7 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// `trellis token …`
+/// Runs the subcommands of `trellis token`.
 pub(crate) fn run(command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create {
@@ -48,6 +50,8 @@ pub(crate) fn run(command: TokenCommand) -> Result<(), Failure> {
     }
 }
 
+/// Generates a token, prints it, and appends its entry to the access file. If `file` is `-`, it prints the entry
+/// instead.
 fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
     let token = GeneratedToken::of_kind(
         new.kind.unwrap_or_default(),
@@ -81,7 +85,7 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
         true => format!("{fields}\n"),
         false => text,
     });
-    // Beside the token, so that `TOKEN=$(trellis token create …)` holds nothing else.
+    // The note goes to standard error, so that `TOKEN=$(trellis token create …)` captures only the token.
     eprintln!(
         "added the token to {}; nodes that read this file accept it within seconds",
         file.display()
@@ -89,7 +93,7 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adds to the file what stands behind all that is there: comments, owner and mode stay as they are.
+/// Appends `entry` to an access file, if the result is valid. Appending preserves the file's comments, owner and mode.
 fn append(path: &Path, entry: &str) -> Result<(), Failure> {
     let file_name = path.display();
     let to_failure =

@@ -1,7 +1,9 @@
-//! `trellis import` and `trellis export`: jobs from one place into another.
+//! `trellis import` and `trellis export`, which transfer jobs between servers, backups and beanstalkd binlogs.
 //!
-//! A job is deleted where it was only when its copy is acknowledged, so whatever dies, none is lost. At most
-//! `MOVED_AT_ONCE_JOBS_MAX` are in both places at once; those that may be done twice are named.
+//! An import from a running server *moves* jobs: it deletes the original only after the target has acknowledged the
+//! copy, so a crash of any party loses no job. An import from files only copies them. Jobs are transferred in batches
+//! of at most `IMPORT_JOBS_IN_FLIGHT_MAX`, which limits how many one interruption can duplicate. The report lists the
+//! possible duplicates, and a progress file carries that list across runs.
 
 mod backup_file;
 mod binlog_dir;
@@ -29,11 +31,7 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// `trellis import`
-///
-/// # Errors
-///
-/// Why not all jobs have been moved.
+/// Runs `trellis import` from a server, a binlog directory or a backup.
 pub(crate) fn import(args: &ImportArgs) -> Result<(), Failure> {
     match (&args.from, &args.binlog, &args.backup) {
         (Some(from), _, _) => live::import(args, from),
@@ -49,11 +47,7 @@ pub(crate) fn import(args: &ImportArgs) -> Result<(), Failure> {
     }
 }
 
-/// `trellis export`
-///
-/// # Errors
-///
-/// Why there is no log folder.
+/// Runs `trellis export`.
 pub(crate) fn export(args: &ExportArgs) -> Result<(), Failure> {
     to_binlog::export(args)
 }

@@ -1,22 +1,22 @@
-//! Moments for people: in UTC, to the second.
+//! Formats Unix times in milliseconds for display, in UTC and to the second.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 
-/// Milliseconds since 1970, by this machine's clock.
+/// Returns the system clock's Unix time in milliseconds.
 pub(crate) fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.map_or(0, |since| since.as_millis() as u64)
 }
 
-/// As `2026-12-22T21:37:09Z`.
+/// Formats a Unix time in milliseconds, for example as `2026-12-22T21:37:09Z`.
 pub(crate) fn format_time(ms: u64) -> String {
     let time = Timestamp::from_second((ms / 1000) as i64).unwrap_or(Timestamp::MAX);
     format!("{time:.0}")
 }
 
-/// How long ago that was: `3 h`.
+/// Formats the time since the Unix time `ms`, for example as `3 h`.
 pub(crate) fn format_age(ms: u64) -> String {
     let seconds = now_ms().saturating_sub(ms) / 1000;
     match seconds {

@@ -1,5 +1,5 @@
-//! How the program ends: each reason with its own exit code and one sentence, and within a bound.
-//! The table is in `docs/operations.md`.
+//! Tests how the binary exits: the code and message for each cause, and the handling of signals. `docs/operations.md`
+//! lists the exit codes.
 
 use std::{
     fs,
@@ -16,10 +16,10 @@ use trellis_testkit::process::{free_base_port, temporary_dir};
 
 const TRELLIS: &str = env!("CARGO_BIN_EXE_trellis");
 
-/// How long anything in here may take on a busy machine.
+/// The time limit for any wait, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs the program to its end; its exit code and what it said on standard error.
+/// Runs `trellis` to completion, and returns its exit code and standard error.
 fn run(arguments: &[&str]) -> (i32, String) {
     let Output { status, stderr, .. } = Command::new(TRELLIS)
         .args(arguments)
@@ -32,7 +32,8 @@ fn run(arguments: &[&str]) -> (i32, String) {
     )
 }
 
-/// `trellis serve` in `folder`, with `port` and the two above it.
+/// Returns a `trellis serve` command with the data directory `dir`. It uses `port` for clients, and the next two ports
+/// for peers and administration.
 fn serve_command(dir: &Path, port: u16) -> Command {
     let mut command = Command::new(TRELLIS);
     command
@@ -44,7 +45,7 @@ fn serve_command(dir: &Path, port: u16) -> Command {
     command
 }
 
-/// A node that does not start: its exit code and what it said.
+/// Runs a node that is expected not to start, and returns its exit code and standard error.
 fn serve_until_exit(dir: &Path) -> (i32, String) {
     let port = free_base_port().expect("a port");
     let Output { status, stderr, .. } = serve_command(dir, port).output().expect("the binary runs");
@@ -54,7 +55,7 @@ fn serve_until_exit(dir: &Path) -> (i32, String) {
     )
 }
 
-/// One node, or a local cluster, on ports of its own.
+/// A running `trellis serve` or `trellis local` with its base port. Dropping it kills the process.
 struct Process {
     child: Child,
     port: u16,
@@ -70,7 +71,7 @@ impl Process {
         Self { child, port }
     }
 
-    /// What the command says of this node on standard output, and its exit code.
+    /// Runs `command` against this node's admin port, and returns its exit code and standard output.
     fn run_admin(&self, command: &[&str]) -> (i32, String) {
         let output = Command::new(TRELLIS)
             .args(command)
@@ -95,7 +96,7 @@ impl Process {
         Self { child, port }
     }
 
-    /// A client of the node at this distance from the base port, as soon as it is let in.
+    /// Connects to the base port plus `offset`, retrying until the connection succeeds.
     fn client(&self, offset: u16) -> TcpStream {
         let client = wait_until("the door is open", || {
             TcpStream::connect(("127.0.0.1", self.port + offset)).ok()
@@ -123,7 +124,7 @@ impl Drop for Process {
     }
 }
 
-/// Waits for something, with a bound.
+/// Calls `poll` until it returns a value, and panics after [`TIMEOUT`]. `condition` describes the wait in that message.
 fn wait_until<T>(condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -150,7 +151,7 @@ fn expect_reply(client: &mut TcpStream, text: &str) {
     assert_eq!(String::from_utf8_lossy(&received), text);
 }
 
-/// What the pid file says, once the process it names lives.
+/// Returns the process ID in the `pid` file of `dir`, if that process is running.
 fn running_pid(dir: &Path) -> Option<Pid> {
     let text = fs::read_to_string(dir.join("pid")).ok()?;
     let pid = Pid::from_raw(text.trim().parse().ok()?)?;
@@ -241,7 +242,7 @@ fn a_locked_dir_exits_with_73_a_used_address_with_71_and_a_newer_format_with_76(
         "{output}"
     );
 
-    // Whichever it is, it is told in the same words, and nothing was begun.
+    // A conflict on any of the ports produces the same message, and creates no data directory.
     let new_dir = dir.path().join("begun");
     for (index, key) in [(0, "listen"), (1, "peer_listen"), (2, "admin_listen")] {
         let mut ports = [other, other + 1, other + 2];
@@ -300,7 +301,7 @@ fn serve_refuses_a_dir_with_unrelated_files() {
     node.wait();
 }
 
-/// A rebuilt node that knows nobody would be an empty cluster where its jobs were expected.
+/// A rebuilt node without peers would bootstrap an empty cluster where its jobs were expected.
 #[test]
 fn a_rebuilt_node_without_peers_refuses_to_start_at_every_rebuild_step() {
     let dir = temporary_dir().expect("a directory");
@@ -330,7 +331,7 @@ fn a_rebuilt_node_without_peers_refuses_to_start_at_every_rebuild_step() {
         .expect("the directory exists")
         .next();
     let evidence = evidence.expect("one").expect("readable").path();
-    // As if the process had ended at each step of it: the note goes last.
+    // Simulate a crash after each step of the rebuild. The quarantine file is moved last.
     for step in [
         "",
         "FORMAT",
@@ -356,7 +357,7 @@ fn a_rebuilt_node_without_peers_refuses_to_start_at_every_rebuild_step() {
             "after {step:?}: {output}"
         );
     }
-    // A start that came as far as a new log is no way around it.
+    // The node also refuses if an earlier start has already created an empty log.
     fs::create_dir(path_of("log")).expect("a directory");
     fs::write(
         path_of("FORMAT"),
@@ -368,7 +369,7 @@ fn a_rebuilt_node_without_peers_refuses_to_start_at_every_rebuild_step() {
         assert_eq!(code, 78, "{output}");
     }
 
-    // Everything put back, it is what it was.
+    // Moving everything back restores the node and its job.
     fs::remove_dir_all(path_of("log")).expect("the removal succeeds");
     for name in ["FORMAT", "log", "state", "snapshots", "members"] {
         let _ = fs::remove_dir_all(path_of(name));
@@ -408,8 +409,7 @@ fn admin_commands_print_their_result_first() {
     });
 }
 
-/// Told to stop, a node lets its clients go and is gone soon; what it acknowledged is there when
-/// it comes back.
+/// After SIGTERM, a node closes its connections and exits promptly. The jobs that it acknowledged survive the restart.
 #[test]
 fn sigterm_closes_connections_and_loses_no_jobs() {
     let dir = temporary_dir().expect("a directory");
@@ -479,7 +479,7 @@ fn a_local_cluster_writes_nothing_if_a_port_is_taken() {
     drop(taken);
 }
 
-/// Edge 130.
+/// SIGUSR1 starts beanstalkd's drain mode (protocol 6.10).
 #[test]
 fn after_sigusr1_a_node_refuses_puts_but_serves_reserves() {
     let dir = temporary_dir().expect("a directory");
@@ -529,7 +529,7 @@ fn a_local_cluster_refuses_a_dir_with_unrelated_files() {
 fn a_local_cluster_restarts_dead_nodes_and_stops_them_when_it_exits() {
     let dir = temporary_dir().expect("a directory");
     let nodes: [PathBuf; 3] = [0, 1, 2].map(|index| dir.path().join(format!("node-{index}")));
-    // Mount points and home folders come with hidden names; those are in nobody's way.
+    // Hidden files are tolerated, because mount points and home directories contain them.
     fs::write(dir.path().join(".hidden"), "theirs").expect("a file");
     let port = free_base_port().expect("a port");
     let mut cluster = Process::local(dir.path(), port);
@@ -568,13 +568,13 @@ fn a_local_cluster_restarts_dead_nodes_and_stops_them_when_it_exits() {
     assert_eq!((code, output.lines().count()), (73, 1), "{output}");
     assert!(output.contains("is already running"), "{output}");
 
-    // Its nodes are told what it is told.
+    // `trellis local` forwards SIGUSR1 to its nodes.
     cluster.send_signal(Signal::USR1);
     for offset in [0, 10, 20] {
         wait_until_puts_are_refused(&mut cluster.client(offset));
     }
 
-    // However it ends, nothing is left behind.
+    // No node outlives `trellis local`, whether that gets SIGINT or SIGKILL.
     cluster.send_signal(Signal::INT);
     assert_eq!(cluster.wait().code(), Some(0));
     for pid in [pids[0], pids[1], restarted] {
@@ -600,7 +600,7 @@ fn a_local_cluster_restarts_dead_nodes_and_stops_them_when_it_exits() {
     }
 }
 
-/// Whoever collects logs as JSON parses each line, the one that matters most included.
+/// A log collector parses every line as JSON, including the reason for the exit.
 #[test]
 fn the_exit_reason_is_json_if_the_log_is() {
     let dir = temporary_dir().expect("a directory");

@@ -1,4 +1,4 @@
-//! Nodes that leave in good order: for a while, or for good.
+//! Tests of nodes that leave a cluster gracefully, through `trellis drain` or `trellis scale`.
 
 use std::{
     io::{Read, Write},
@@ -88,7 +88,8 @@ fn drain_with_wait_lets_a_worker_finish_its_job() {
     assert!(stdout(&drained).ends_with("drained\n"), "{drained:?}");
 }
 
-/// As Kubernetes does it: nodes have numbers, and one that was removed finds its old folder when it comes again.
+/// This mimics a Kubernetes StatefulSet: nodes are numbered, and a removed node gets its old data directory when it
+/// returns.
 #[test]
 fn a_cluster_scales_up_down_and_up_again_with_the_same_dirs() {
     let cluster = Cluster::start(Path::new(TRELLIS), 1).expect("a cluster of one");
@@ -135,7 +136,7 @@ fn a_cluster_scales_up_down_and_up_again_with_the_same_dirs() {
         "{output}"
     );
 
-    // Whoever removed them has not stopped them yet: they know, and stay.
+    // The removed nodes learn of their removal, and idle until they are stopped.
     for (number, node) in (1..).zip(&mut nodes) {
         let admin = ([127, 0, 0, 1], port + 10 * number + 2).into();
         let is_stopped = || stdout(&run_admin(admin, &["status"])).contains("stage: stopped");

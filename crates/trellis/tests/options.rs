@@ -1,4 +1,4 @@
-//! The program as a shell sees it: flags, exit codes, Unix sockets. Edges 133 and 134.
+//! Tests of the binary's flags, usage errors, Unix sockets and socket activation. They cover edges 133 and 134.
 
 use std::{
     fs,
@@ -13,14 +13,14 @@ use std::{
 
 use trellis_testkit::process::{KillOnDrop, free_base_port, temporary_dir};
 
-/// The program. That a test of this package names it also makes `cargo test --workspace` build it
-/// for the tests of other packages.
+/// The path of the binary. Because this package has integration tests, `cargo test --workspace` builds it, and the
+/// tests of other packages rely on that.
 const TRELLIS: &str = env!("CARGO_BIN_EXE_trellis");
 
-/// How long anything in here may take.
+/// The time limit for any wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs `trellis` with these arguments; it must end by itself.
+/// Runs `trellis` with these arguments and waits for it to exit.
 fn trellis(arguments: &[&str]) -> Output {
     Command::new(TRELLIS)
         .args(arguments)
@@ -29,7 +29,7 @@ fn trellis(arguments: &[&str]) -> Output {
         .expect("the binary runs")
 }
 
-/// Starts `trellis serve` that listens on `path` only.
+/// Starts a node whose only client listener is the Unix socket at `path`.
 fn serve_on(path: &Path, data: &Path) -> KillOnDrop {
     let port = free_base_port().expect("a port");
     let child = Command::new(TRELLIS)
@@ -44,7 +44,7 @@ fn serve_on(path: &Path, data: &Path) -> KillOnDrop {
     KillOnDrop(child.expect("the binary runs"))
 }
 
-/// One question on a Unix socket, asked again until somebody listens.
+/// Sends `line` to a Unix socket and fills `reply`, retrying for up to [`TIMEOUT`].
 fn request(path: &Path, line: &[u8], reply: &mut [u8]) -> io::Result<()> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -134,7 +134,8 @@ fn edge_134_a_unix_socket_serves_and_its_stale_file_is_replaced() {
     );
 }
 
-/// systemd listens, and starts the node at the first connection, which waits until it is served (sd_listen_fds(3)).
+/// systemd listens and starts the node at the first connection, which waits until the node serves it
+/// (sd_listen_fds(3)).
 #[test]
 fn a_node_serves_the_socket_that_its_service_manager_listens_on() {
     let dir = temporary_dir().expect("a directory");
@@ -171,7 +172,7 @@ fn a_node_serves_the_socket_that_its_service_manager_listens_on() {
         "`listen` and `port` are ignored, as in beanstalkd"
     );
 
-    // On its way out it closes what it can't refuse: the manager goes on listening.
+    // The service manager keeps listening, so a drained node cannot refuse connections. It closes them instead.
     let addr = format!("127.0.0.1:{}", port + 2);
     assert!(trellis(&["drain", "--addr", &addr]).status.success());
     let mut late = TcpStream::connect(address).expect("the manager listens");

@@ -1,4 +1,4 @@
-//! `trellis queues` and `trellis tubes` as a shell sees them, with a node of their own.
+//! Runs `trellis queues` and `trellis tubes` as a shell script would, against a single node.
 
 use std::{
     io::{Read as _, Write as _},
@@ -19,7 +19,8 @@ impl Shell {
         Self(Cluster::start(Path::new(TRELLIS), 1).expect("a node"))
     }
 
-    /// Runs `trellis` with what stands there; spaces part words, and `input` is its standard input.
+    /// Runs `trellis` with the space-separated arguments in `line`, and `input` as its standard input. Returns the exit
+    /// code, standard output and standard error.
     fn run(&self, line: &str, input: &str) -> (i32, String, String) {
         let mut child = Command::new(TRELLIS)
             .args(line.split(' '))
@@ -29,7 +30,7 @@ impl Shell {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the binary runs");
-        // Who needs no input may have ended.
+        // A command that reads no input may have exited already.
         let _ = child
             .stdin
             .take()
@@ -44,7 +45,7 @@ impl Shell {
         )
     }
 
-    /// What it prints, if it goes well.
+    /// Asserts that the command succeeds, and returns its standard output.
     fn succeeds(&self, line: &str) -> String {
         let (code, out, err) = self.run(line, "");
         assert_eq!(code, 0, "{line}: {out}{err}");
@@ -56,14 +57,14 @@ impl Shell {
         serde_json::from_str(&output).unwrap_or_else(|error| panic!("{line}: {error}: {output}"))
     }
 
-    /// Why it is refused.
+    /// Asserts that the command exits with 1 and has no standard output, and returns its standard error.
     fn fails(&self, line: &str) -> String {
         let (code, out, err) = self.run(line, "");
         assert_eq!((code, &*out), (1, ""), "{line}: {err}");
         err
     }
 
-    /// What a beanstalkd client hears.
+    /// Sends `lines` and `quit` to the beanstalkd port, and returns the replies.
     fn beanstalk(&self, lines: &str) -> String {
         let mut stream = TcpStream::connect(self.0.address(0)).expect("a connection");
         stream
@@ -108,7 +109,8 @@ fn queue_commands_describe_what_happens_to_failed_jobs() {
         .collect();
     assert_eq!(names, ["emails", "failed"]);
 
-    // A tube that had jobs must not begin to lose them; and a pattern means what exists.
+    // A pattern matches only existing tubes. A tube with jobs that becomes a queue buries failed jobs, so that none is
+    // lost.
     shell.beanstalk("use mail.eu\r\nput 0 0 60 2\r\nhi\r\nuse mail.us\r\nput 0 0 60 2\r\nhi\r\n");
     let refused = shell.fails("queues set mail.* --max-retries 0");
     assert!(

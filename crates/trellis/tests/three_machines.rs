@@ -1,5 +1,4 @@
-//! What docs/three-machines.md tells people to write down for three machines, done as it says: only the
-//! addresses are others.
+//! Starts a cluster from the example configuration in `docs/three-machines.md`, adapted to run on one machine.
 
 use std::{
     fs,
@@ -17,7 +16,7 @@ const TRELLIS: &str = env!("CARGO_BIN_EXE_trellis");
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The block of that language in the section about three machines.
+/// Returns the first code block of `language` in the page.
 fn example(language: &str) -> String {
     let page = Path::new("../../docs/three-machines.md");
     let page = fs::read_to_string(page).expect("the page");
@@ -27,7 +26,7 @@ fn example(language: &str) -> String {
     block.split_once("```").expect("its end").0.to_owned()
 }
 
-/// The example as machine number `index` has it: on a loopback address of its own.
+/// Adapts the example to machine `index`, which gets its own loopback address.
 fn config_for_machine(index: usize, dir: &Path, port: u16) -> String {
     let own_address = format!("\"127.0.0.{}", index + 1);
     let lines = example("toml");

@@ -1,3 +1,5 @@
+//! IP allow lists, which restrict the addresses that may connect to a port.
+
 use std::{
     fmt,
     net::{IpAddr, Ipv6Addr},
@@ -6,26 +8,25 @@ use std::{
 
 use ipnet::IpNet;
 
-/// The networks from which connections are taken; an empty list takes all.
+/// The networks from which connections are accepted. An empty list allows every address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowList(Vec<Network>);
 
-/// A range of addresses: `10.0.0.0/8`, `2001:db8::/32`, or a single one.
+/// An IP network in CIDR notation, such as `10.0.0.0/8` or `2001:db8::/32`, or a single address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network(IpNet);
 
-/// No network. Says what is allowed instead.
+/// The text is not a valid [`Network`]. The error's `Display` output describes the expected format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParseNetworkError;
 
 impl AllowList {
-    /// Whether it names no network, and so takes all.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether whoever connects from `address` is let in. An IPv4 address counts as one, also where a socket for both
-    /// families writes it as IPv6.
+    /// Returns whether a client at `address` may connect. An IPv4-mapped IPv6 address, as a dual-stack socket reports
+    /// it, is matched as IPv4.
     pub fn allows(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.0.is_empty() || self.0.iter().any(|network| network.0.contains(&address))
@@ -50,7 +51,7 @@ impl FromStr for Network {
         let address: IpAddr = address.parse().map_err(|_| ParseNetworkError)?;
         let width = if address.is_ipv4() { 32 } else { 128 };
         let prefix = match prefix {
-            // `u8` takes a sign, too.
+            // Parsing a `u8` would also accept a leading `+`.
             Some(digits) if digits.bytes().all(|byte| byte.is_ascii_digit()) => {
                 digits.parse().map_err(|_| ParseNetworkError)?
             }

@@ -1,72 +1,74 @@
+//! Identifiers of jobs, groups, nodes, incarnations and sessions.
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits;
 
-/// Names one job for the life of the cluster: 1, 2, 3 … in commit order. Never reused, not even
-/// after `delete`, and always below 2^53 so that JavaScript clients read it exactly.
+/// A job's ID. The high bits are the number of its group, and the low 44 bits count up from 1 in commit order.
+///
+/// An ID is never reused, even after `delete`. It stays below 2^53, so that JavaScript clients read it exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct JobId(pub u64);
 
 impl JobId {
-    /// The group in which it was given. Nothing says that there is one of that number.
+    /// Returns the group number in the ID. The ID may come from a client, so that group need not exist.
     pub fn group(self) -> GroupId {
         GroupId(u16::try_from(self.0 >> limits::JOB_SEQUENCE_BITS).unwrap_or(u16::MAX))
     }
 }
 
-/// Names one group of nodes among those that share their tubes: 0, 1, 2 …, never used twice. A cluster
-/// that has no others is group 0.
+/// The number of a Raft group (a shard). Numbers start at 0 and are never reused. An unsharded cluster is group 0.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 #[serde(transparent)]
 pub struct GroupId(pub u16);
 
-/// Names one node: random at its first start, never used again once the node is removed.
-/// 0 is nobody.
+/// A node's ID. It is chosen at random on the first start, and is never reused after the node is removed. 0 means no
+/// node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u64);
 
-/// Counts the origins that one node has opened; raised and fsynced before each is used.
+/// Numbers the incarnations of one node. The node increments it and syncs it to disk before it opens an incarnation.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
 
-/// Numbers the connections of one origin: 1, 2, 3 …, never reused within it. 0 is nobody.
+/// Numbers the connections of one incarnation, from 1 and without reuse. 0 means no connection.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 #[serde(transparent)]
 pub struct ConnectionId(pub u64);
 
-/// One run of one node: the unit that holds sessions, dedupes batches and is leased.
+/// Identifies an *incarnation*: the period of a node between two restarts or fencings (design 7.2).
+///
+/// An incarnation owns client sessions, numbers its batches so that duplicates can be skipped, and holds the node
+/// lease.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IncarnationId {
-    /// The node.
     pub node: NodeId,
-    /// Which of its runs.
     pub epoch: Epoch,
 }
 
-/// A client as the cluster knows it. Its socket is a connection of the origin's node.
+/// Identifies a client session across the cluster (design 7.1).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 pub struct SessionId {
-    /// Where its socket is.
+    /// The incarnation of the node that the client is connected to.
     pub incarnation: IncarnationId,
-    /// Which socket.
     pub connection: ConnectionId,
 }
 
 impl SessionId {
-    /// The holder of an orphaned reservation, whose session the cluster has ended. No node has this origin.
+    /// The holder of an orphaned reservation, whose session the cluster has ended. No node has this incarnation.
     pub const ORPHAN: Self = Self {
         incarnation: IncarnationId {
             node: NodeId(0),
@@ -94,21 +96,21 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// Sixteen lower-case hexadecimal digits, as in logs, folders and the admin API.
+/// Formats the ID as 16 lowercase hexadecimal digits, as it appears in logs, data directories and the admin API.
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
 }
 
-/// As people see it everywhere else.
+/// Uses the `Display` format, so that an ID looks the same in all output.
 impl fmt::Debug for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-/// As people see it everywhere else.
+/// Uses the `Display` format, so that an ID looks the same in all output.
 impl fmt::Debug for IncarnationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -18,9 +18,7 @@ pub use tube_name::{TubeName, TubeNameError};
 
 use serde::{Deserialize, Serialize};
 
-/// Urgency of a job. 0 is served first, `u32::MAX` last.
-///
-/// Source: protocol 4.1 ("pri").
+/// The priority of a job ("pri" in protocol 4.1). 0 is served first, and `u32::MAX` last.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
@@ -28,15 +26,13 @@ use serde::{Deserialize, Serialize};
 pub struct Priority(pub u32);
 
 impl Priority {
-    /// Ready jobs with a priority value below this count as urgent in the statistics
-    /// (protocol 4.6).
+    /// Statistics count a ready job as urgent if its priority is below this value (protocol 4.6).
     pub const URGENT_BELOW: u32 = 1024;
 
-    /// Whether a ready job of this priority counts as urgent.
     pub fn is_urgent(self) -> bool {
         self.0 < Self::URGENT_BELOW
     }
 }
 
-/// The queue of a URL schedule has the schedule's name after this prefix.
+/// A schedule that calls a URL has its own queue, whose name is this prefix followed by the schedule's name.
 pub const SCHEDULE_QUEUE_PREFIX: &str = "schedule/";

@@ -1,101 +1,106 @@
-//! Every bound of the system: its name, its unit and its reason. Nothing grows without one.
+//! The limits that several crates share, each with its unit and reason (design 11).
 //!
-//! What decides inside `apply` is a replicated setting that starts from the value here; what
-//! decides before proposing is local configuration. Source: design 11.
+//! A limit that affects `apply` must be equal on all replicas. It is either the initial value of a replicated setting,
+//! or a constant that only a new feature level may change. The other limits are enforced locally by each node.
 
-/// Bytes of a command line including its CRLF. The longest legal command is
-/// `pause-tube <200 bytes> 4294967295` (protocol 1.3).
+/// The maximum length of a command line, including its CRLF. The longest valid command is `pause-tube <200 bytes>
+/// 4294967295` (protocol 1.3).
 pub const LINE_BYTES_MAX: usize = 224;
 
-/// Bytes of a tube name (protocol 2.5).
+/// The maximum length of a tube name (protocol 2.5).
 pub const TUBE_NAME_BYTES_MAX: usize = 200;
 
-/// Bytes of a job body accepted by default: beanstalkd's own default of `-z`.
+/// The default maximum size of a job body, which is beanstalkd's default for `-z`.
 pub const BODY_BYTES_DEFAULT: u32 = 65_535;
 
-/// Bytes of a job body that `-z` can allow at most: one body must fit one Raft entry and one
-/// gRPC message with room to spare (beanstalkd: 1 GiB; see docs/COMPAT.md).
+/// The largest job body that `-z` can allow. A body must fit comfortably into one Raft entry and one gRPC message.
+/// beanstalkd allows 1 GiB; see docs/COMPAT.md.
 pub const BODY_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
-/// Largest time-out of `reserve-with-timeout`, in seconds (protocol 2.1).
+/// The largest timeout of `reserve-with-timeout` (protocol 2.1).
 pub const RESERVE_TIMEOUT_SECONDS_MAX: u32 = i32::MAX as u32;
 
-/// The margin before a hold's deadline in which a reserve is answered `DEADLINE_SOON`, in
-/// milliseconds (protocol 6.6).
+/// beanstalkd's *safety margin*: for this long before a reservation's deadline, a reserve of its session gets
+/// `DEADLINE_SOON` instead of blocking (protocol 6.6).
 pub const SAFETY_MARGIN_MS: u64 = 1_000;
 
-/// A wait that was passed over and whose time is up beside a ready job is looked at again so much
-/// later, in milliseconds: often enough that nobody notices, seldom enough for the log. A constant
-/// of the feature level.
+/// How long `apply` postpones the timeout of a reserve on a suspended node while a job is ready for it.
+///
+/// `TIMED_OUT` would be false at that point (ADR 0004). A lower value writes more ticks to the log; a higher one delays
+/// the reply. All replicas must agree on it, so a change requires a new feature level.
 pub const SUSPENDED_RESERVE_RECHECK_MS: u64 = 500;
 
-/// Due events that an entry fires at most, so that a mass expiry cannot stall apply: a few
-/// milliseconds of work. What fell due while nobody led is nearly always less, and is seen as a
-/// whole by the first who asks then. A constant of the feature level: every node must stop at the
-/// same event.
+/// The maximum number of timers that `apply` fires before an entry's commands, so that a mass expiry cannot stall it.
+/// This is a few milliseconds of work.
+///
+/// Fewer timers than this usually become due during an election, so the first command afterwards sees the effects of
+/// all of them. If due timers remain, they are a *backlog*, and later entries use the smaller limits below. All
+/// replicas must stop at the same timer, so a change requires a new feature level.
 pub const TIMERS_PER_ENTRY_MAX: usize = 1_000;
 
-/// The same for an entry of the leader itself (a tick) that finds what the one before has left
-/// over: about half a millisecond of work. A constant of the feature level, as above.
+/// The number of timers that a tick, or another entry with leader commands, fires while there is a backlog. This is
+/// about half a millisecond of work. A change requires a new feature level.
 pub const BACKLOG_TIMERS_PER_TICK: usize = 250;
 
-/// And for an entry with clients' commands that finds it: those clients wait for the entry. With many
-/// commands it is [`DUE_PER_COMMAND_MAX`] for each. A constant of the feature level, as above.
+/// The number of timers that an entry with client commands fires while there is a backlog. It is low because those
+/// clients wait for the entry. A large entry fires [`BACKLOG_TIMERS_PER_COMMAND`] per command if that is more. A change
+/// requires a new feature level.
 pub const BACKLOG_TIMERS_PER_CLIENT_ENTRY: usize = 50;
 
-/// A command brings one due event at most (a delay, a time-out, a hold). An entry takes away more than
-/// it brings, or what is left over once would grow for ever under load. A constant of the feature
-/// level, as above.
+/// The number of backlog timers that a large entry fires per command.
+///
+/// A command typically adds at most one timer: a delay, a reserve timeout or a TTR. An entry must fire more timers than
+/// it adds, or a backlog would never clear under load. A change requires a new feature level.
 pub const BACKLOG_TIMERS_PER_COMMAND: usize = 2;
 
-/// Jobs that one command of a kick moves at most; a larger kick is carried out in portions, between
-/// which others' commands have their turn. About half a millisecond of work.
+/// The maximum number of jobs that one kick command in the log moves, which is about half a millisecond of work. The
+/// node splits a larger `kick` into chunks, so that other clients' commands can run in between.
 pub const KICK_CHUNK_JOBS: u32 = 250;
 
-/// Queues in the whole cluster: tubes with a policy. Each takes about a KiB of memory, seven if it had
-/// traffic all week.
+/// The maximum number of managed queues in a cluster. Each takes about 1 KiB of memory, or 7 KiB with a full week of
+/// statistics.
 pub const QUEUES_MAX: u64 = 20_000;
 
-/// Documents in the whole cluster: tokens and schedules.
+/// The maximum number of documents, such as tokens and schedules, in a cluster.
 pub const DOCUMENTS_MAX: usize = 20_000;
 
-/// Messages that one command sends, pulls or settles at most.
+/// The maximum number of messages that one command sends, pulls or settles.
 pub const MESSAGES_PER_COMMAND_MAX: usize = 100;
 
-/// Messages that one action changes: about half a millisecond of work, as with a kick.
+/// The maximum number of messages that one bulk command changes, which is about half a millisecond of work.
 pub const BULK_MESSAGES_MAX: usize = 250;
 
-/// Bytes of a message's body that is sent over HTTP.
+/// The maximum body size of a message that is sent through the HTTP API. SQS and imports have their own limits.
 pub const MESSAGE_BODY_BYTES_MAX: usize = 128 * 1024;
 
-/// Longest time that a message may be kept back, in seconds: seven days.
+/// The longest delay that a send or a retry can request through the HTTP API: seven days.
 pub const MESSAGE_DELAY_SECONDS_MAX: u32 = 7 * 24 * 3_600;
 
-/// Urgency of a message unless its sender says another one: the last one that beanstalkd calls urgent is just before it.
+/// The priority of a message whose sender sets none. It is the lowest value that beanstalkd does not count as urgent.
 pub const MESSAGE_PRIORITY_DEFAULT: u32 = 1_024;
 
-/// Bytes of the bodies that one request sends together.
+/// The maximum total size of the bodies in one send request of the HTTP API.
 pub const SEND_BATCH_BYTES_MAX: usize = 256 * 1024;
 
-/// Bytes of the bodies that one request pulls together, unless it is a single one.
+/// The maximum total size of the bodies that one pull returns. A single message may be larger.
 pub const PULLED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// Bytes of a message's key.
+/// The maximum length of a message's key.
 pub const KEY_BYTES_MAX: usize = 128;
 
-/// Labels of a message.
+/// The maximum number of labels on a message.
 pub const LABELS_MAX: usize = 8;
 
-/// Bytes of all names and values of a message's labels.
+/// The maximum total length of the names and values of a message's labels.
 pub const LABELS_BYTES_MAX: usize = 512;
 
-/// Bytes that are kept of what a worker says of a failure.
+/// The stored length of the error text that a worker reports for a failed delivery.
 pub const ERROR_BYTES_MAX: usize = 200;
 
 /// The longest name, token name or address that is stored for a worker.
 pub const WORKER_TEXT_BYTES_MAX: usize = 64;
 
-/// The size of a queue's history, unless it sets `history_bytes`.
+/// The size limit of a queue's message history, unless its policy sets `history_bytes`.
 pub const HISTORY_BYTES_DEFAULT: u64 = 1 << 30;
 
 /// The largest body that history keeps.
@@ -104,150 +109,159 @@ pub const HISTORY_BODY_BYTES_MAX: u64 = 1024 * 1024;
 /// The bodies that one log entry may copy into history. A mass deletion must not stall the store.
 pub const HISTORY_BODIES_PER_ENTRY_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Bytes of an `Idempotency-Key`, or of what a message is called so that a second one is known.
+/// The maximum length of an `Idempotency-Key` or a deduplication ID.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
-/// How long an idempotency key is remembered, in milliseconds: longer than clients usually retry.
+/// How long an idempotency key is remembered. This is longer than clients usually retry.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 600_000;
-/// Bytes of a request to the HTTP API: a full batch with all its attributes.
+/// The default size limit of a request to the HTTP API. It fits a full batch of messages with all their attributes.
 pub const API_REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
-/// Messages that waiting pulls get together in one entry, beyond the first of each: else the end of a
-/// pause could hand out a whole backlog in one step. A constant of the feature level.
+/// The maximum number of messages that the pulls of one entry receive together, not counting the first message of each
+/// pull. Without it, the end of a pause could deliver a whole backlog in one entry. A change requires a new feature
+/// level.
 pub const PULLED_PER_ENTRY_MAX: usize = 1_000;
 
-/// How long an empty bucket of a queue's rate stays empty at least, in milliseconds: it fills in few
-/// steps. A constant of the feature level.
+/// The minimum time for which the token bucket of a rate-limited queue stays empty, so that refills cause few log
+/// entries. A change requires a new feature level.
 pub const REFILL_MS_MIN: u64 = 100;
 
-/// Bytes of a body that one metered operation covers.
+/// The unit of usage metering: a body counts as one operation per this many bytes, rounded up, and as at least one.
 pub const OPERATION_BYTES: u64 = 64 * 1024;
 
-/// Longest time that a delivery can be extended to, in seconds: twelve hours.
+/// The longest timeout that a pull or an extension can give a delivery: twelve hours.
 pub const LEASE_SECONDS_MAX: u32 = 12 * 3_600;
 
-/// Bits of a job id that count; those above name the group. So that every id stays below 2^53.
+/// The number of low bits of a job ID that hold its sequence number. The group number is stored above them, and the
+/// whole ID stays below 2^53.
 pub const JOB_SEQUENCE_BITS: u32 = 44;
 
-/// Largest job id of group 0, and what each group has room for. At it, puts are refused.
+/// The largest job ID of group 0, and the number of IDs of each group. A group that has used them up refuses puts.
 pub const JOB_ID_MAX: u64 = (1 << JOB_SEQUENCE_BITS) - 1;
 
-/// Groups that may share their tubes: what the nine bits above a job's sequence can name.
+/// The maximum number of groups. A group number must fit into the nine bits above a job's sequence number.
 pub const GROUPS_MAX: u16 = 512;
 
-/// Parts of clients of other groups' nodes that one node keeps: ten nodes full of them.
+/// The maximum number of sessions that a node hosts for clients connected to other groups.
 pub const REMOTE_SESSIONS_MAX: usize = 100_000;
 
-/// Rules about which group owns which tubes. Every node has all of them, and each put may look at some.
+/// The maximum number of rules in the routing table. Every node stores all of them, and each put looks up its tube
+/// there.
 pub const ROUTING_RULES_MAX: usize = 1_000;
 
-/// Jobs in the whole cluster: what a 64 GiB node holds as headers (about 200 bytes each).
+/// The initial and highest limit on the number of jobs in a cluster. At about 200 bytes of metadata per job, it suits
+/// nodes with 64 GiB of memory.
 pub const JOBS_MAX_DEFAULT: u64 = 200_000_000;
 
 /// The memory budget of one job, whose body is on disk: about 200 bytes, plus its share of a tube (550 bytes for seven
-/// jobs). The job limit times this is the limit of all replicated state. A constant of the feature level.
+/// jobs). From feature level 3, the job limit times this value is the memory limit of the replicated state. A change
+/// requires a new feature level.
 pub const JOB_MEMORY_BYTES: u64 = 320;
 
-/// Body bytes in the whole cluster: 1 TiB.
+/// The initial and highest limit on the total size of all bodies in a cluster: 1 TiB.
 pub const JOB_BYTES_MAX_DEFAULT: u64 = 1 << 40;
 
-/// Tubes in the whole cluster.
+/// The initial and highest limit on the number of tubes in a cluster.
 pub const TUBES_MAX_DEFAULT: u64 = 1_000_000;
 
-/// Names on one connection's watch list: a reserve carries them all in one command.
+/// The maximum number of tubes that one connection can watch. A reserve carries all their names in one command.
 pub const WATCH_NAMES_MAX_DEFAULT: usize = 1_024;
 
-/// Commands in one batch: bounds the time that decoding and applying one batch takes.
+/// The maximum number of commands in a batch. It bounds the time to decode and apply the batch.
 pub const BATCH_COMMANDS_MAX: usize = 1_024;
 
-/// Bytes in one batch, beyond which it is closed; a single larger command travels alone.
+/// The maximum size of a batch. A single larger command gets a batch of its own.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
-/// Batches handed to a leader and not yet applied, per origin. More only makes groups smaller.
+/// The maximum number of batches that a node has sent to the leader and not yet seen applied. A higher value would only
+/// make the batches smaller.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 8;
 
-/// Commands that make a batch large: it is handed to the leader whatever is in flight. One that is
-/// smaller waits until it holds as many commands as all that are in flight. A round through the log
-/// costs about as much as 20 to 50 commands, so many small batches are dear.
+/// A batch with at least this many commands is *large*: the node sends it without waiting for it to grow.
+///
+/// A smaller batch waits until it has as many commands as the batches in flight. Committing an entry costs about as
+/// much as 20 to 50 commands, so many small batches are expensive.
 pub const LARGE_BATCH_COMMANDS_MIN: usize = 256;
 
-/// Bytes that make a batch large.
+/// A batch of at least this size is also large; see [`LARGE_BATCH_COMMANDS_MIN`].
 pub const LARGE_BATCH_BYTES_MIN: usize = 64 * 1024;
 
-/// Bytes of batches that a leader merges into one entry, beyond which it is closed.
+/// The maximum total size of the batches that the leader combines into one entry. A single batch may be larger.
 pub const ENTRY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Entries that a leader has proposed and not yet seen applied.
+/// The maximum number of entries with batches that the leader has proposed and not yet applied.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 
-/// Bytes that wait for the next entry and are proposed whatever is in flight; less waits until it
-/// holds as many commands as all entries in flight.
+/// Once the queued batches reach this size, the leader proposes them without waiting for more. Below it, they wait
+/// until they have as many commands as the entries in flight.
 pub const LARGE_ENTRY_BYTES_MIN: usize = 256 * 1024;
 
-/// Bytes of entries that a leader has proposed and not yet seen applied, beyond which it proposes
-/// no further one: a single entry may be larger, but not several such at once.
+/// The leader proposes no more batches while the entries in flight total this size or more. A single entry may exceed
+/// it.
 pub const ENTRIES_IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Bytes submitted by clients of one node and not yet applied; one item is admitted when empty,
-/// however large.
+/// The maximum size of the commands that a node's clients have submitted and that are not yet applied. If nothing is
+/// pending, one command is admitted regardless of its size.
 pub const NODE_PENDING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Commands of one connection that may be submitted and not yet answered.
+/// The maximum number of pipelined commands of one connection that await a reply.
 pub const CONNECTION_PIPELINE_MAX: usize = 1_024;
 
-/// Bytes of commands that a connection may have sent and that are not answered, if they go to several groups.
+/// In a sharded cluster, the node stops reading from a connection once its unanswered commands reach this size.
 pub const CONNECTION_ROUTED_BYTES: usize = 256 * 1024;
 
-/// Bytes that are read ahead of a connection whose reserve may be parked or whose earlier
-/// commands wait.
+/// How far the node reads ahead on a connection whose commands cannot be submitted yet, for example because a reserve
+/// may be blocked.
 pub const CONNECTION_READ_AHEAD_BYTES: usize = 64 * 1024;
 
-/// Client connections of one node.
+/// The default limit on the beanstalkd connections of one node.
 pub const CONNECTIONS_MAX_DEFAULT: usize = 20_000;
 
-/// Sessions of one node's HTTP requests, workers and webhooks. A backstop: the frontends limit those that wait well below
-/// it, so that short requests always find room.
+/// The maximum number of sessions that a node opens for API requests, workers and webhooks. It is only a backstop: the
+/// frontends limit long-lived sessions well below it, so that short requests can always get one.
 pub const API_SESSIONS_MAX: usize = 80_000;
 
-/// Connections of one HTTP port, and the long polls and subscriptions of one client at one node.
+/// The upper limit on the connections of one HTTP port, and on the long polls and subscriptions of one client at one
+/// node.
 pub const API_CONNECTIONS_MAX: usize = 10_000;
 
-/// Bytes of replies in memory for slow readers of one node, before the one whose client has taken
-/// nothing for longest is closed; bodies on disk wait there.
+/// The memory that one node may use for replies that slow beanstalkd clients have not read. Above it, the node closes
+/// the connection that has been stalled longest. Bodies that are still on disk do not count.
 pub const UNSENT_REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Bytes of bodies kept in memory by one node, the newest ones: what a queue of ordinary length
-/// holds. More would only be copies of what lies on disk.
+/// The default size of a node's cache of the newest bodies. It covers a queue of ordinary length; older bodies are read
+/// from disk.
 pub const BODY_CACHE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 
-/// Bytes of bodies that may be arriving at one node, from all clients together, before the one
-/// whose sender has stopped for longest is closed.
+/// The memory that one node may use for partially received job bodies, over all connections. Above it, the node closes
+/// the connection that has been stalled longest.
 pub const PARTIAL_BODY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Bytes of a body from which it counts as large: large ones are read in within a bound of their
-/// own, so that they neither fill the node nor keep small ones waiting.
+/// A job body of at least this size is *large*. Large bodies have a budget of their own while they are received, so
+/// that they neither exhaust the memory nor delay small ones.
 pub const LARGE_BODY_BYTES_MIN: usize = 1024 * 1024;
 
-/// Bytes of large bodies that one node reads in at the same time; one is admitted when none is
-/// read in, however large.
+/// The maximum total size of the large bodies that one node receives at the same time. If there is no other, one body
+/// is admitted regardless of its size.
 pub const LARGE_BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Bytes a second that the sender of a large body has to keep up on average while others wait for
-/// its place, after a grace of half a minute.
+/// The average rate, after a grace period of 30 s, at which a client must send a large body while other large bodies
+/// wait for the budget.
 pub const LARGE_BODY_BYTES_PER_SECOND_MIN: usize = 256 * 1024;
 
-/// Jobs that `trellis import` has on their way at once: as many may be there twice when it, or a server, dies. Enough
-/// that a sync on a majority costs each of them little.
+/// The maximum number of jobs that `trellis import` has in flight. If it or a server crashes, up to this many jobs may
+/// be duplicated. The value is high enough to amortize the cost of a commit.
 pub const IMPORT_JOBS_IN_FLIGHT_MAX: usize = 64;
 
-/// Bytes of bodies that `trellis import` has on their way at once; one job is taken however large.
+/// `trellis import` stops taking more jobs once the bodies in flight reach this size. It always takes at least one job.
 pub const IMPORT_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
-/// Bytes of a file with settings, certificates or tokens that is read again while a node runs. Far above any real one.
+/// The maximum size of a settings, certificate or token file that a running node reloads. Real files are much smaller.
 pub const RELOADED_FILE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Networks in one allow-list: each connection is compared with all of them.
+/// The maximum number of networks in an allow list. Each new connection is checked by a linear search.
 pub const ALLOW_LIST_MAX: usize = 1_000;
 
-/// Log entries that a voter may lag and still count as caught up. It acknowledges new entries only after these.
+/// The number of log entries that a voter may lag and still count as caught up. A lagging voter cannot acknowledge new
+/// entries until it has the earlier ones.
 pub const CAUGHT_UP_ENTRIES_MAX: u64 = 5_000;

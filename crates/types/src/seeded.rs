@@ -1,13 +1,13 @@
-//! Bugs on purpose: classics of other systems, each a line in the product, so that the suites can
-//! show that they would find them.
+//! Seeded bugs: well-known bugs of other systems, built into the code on purpose to show that the test suites find
+//! them.
 //!
-//! No product has them: without the feature `seeded-bugs`, which only `cargo xtask seeded-bugs` asks
-//! for, [`planted`] is `false` before anything is compiled. With it the environment variable
-//! `SEEDED_BUG` chooses one by name for the life of the process.
+//! Only `cargo xtask seeded-bugs` enables the feature `seeded-bugs`. The environment variable `SEEDED_BUG` then selects
+//! one bug by name for the life of the process. Without the feature, [`planted`] is the constant `false`, and the
+//! compiler removes the buggy branches.
 
 macro_rules! bugs {
     ($($bug:ident { $name:literal, does: $does:literal, like: $like:literal, })*) => {
-        /// A bug that can be planted.
+        /// A bug that can be seeded.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Bug {
             $(
@@ -19,24 +19,24 @@ macro_rules! bugs {
         }
 
         impl Bug {
-            /// All of them, in the order of the report.
+            /// All bugs, in the order in which the report lists them.
             pub const ALL: &[Self] = &[$(Self::$bug),*];
 
-            /// How `SEEDED_BUG` and the report call it.
+            /// The name that `SEEDED_BUG` and the report use.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$bug => $name,)*
                 }
             }
 
-            /// What the product does then, in a sentence.
+            /// One sentence that describes the faulty behavior.
             pub fn does(self) -> &'static str {
                 match self {
                     $(Self::$bug => $does,)*
                 }
             }
 
-            /// What comes of it, and where it was seen.
+            /// The consequence of the bug and, for some, the system in which it occurred.
             pub fn like(self) -> &'static str {
                 match self {
                     $(Self::$bug => $like,)*
@@ -49,233 +49,233 @@ macro_rules! bugs {
 bugs! {
     DedupeNotInSnapshot {
         "dedupe-not-in-snapshot",
-        does: "The stored state omits the last batch number of each origin.",
-        like: "A batch that is sent again after a restart is carried out twice: deduplication that only memory knows.",
+        does: "The stored state omits the last batch number of each incarnation.",
+        like: "A batch that is resent after a restart is applied twice, because the deduplication state was only in memory.",
     }
     IdCounterNotInSnapshot {
         "id-counter-not-in-snapshot",
         does: "After a restart, the next job ID is derived from the existing jobs.",
-        like: "Ids are given out again after a restart: MySQL bug 199.",
+        like: "IDs are reused after a restart, as in MySQL bug 199.",
     }
     MapOrderInApply {
         "map-order-in-apply",
         does: "Reservations of a closed session are released in hash map order.",
-        like: "Replicas part without an error: a hash map walked through inside a replicated state machine.",
+        like: "Replicas diverge silently, because the state machine iterates over a hash map.",
     }
     GrantToDeadSession {
         "grant-to-dead-session",
         does: "A closed session remains in the wait queue.",
-        like: "A job is handed to a client that is gone: consumers left behind by a closed connection.",
+        like: "A job is assigned to a client that has disconnected.",
     }
     HoldsBeforeWaits {
         "holds-before-waits",
-        does: "When an origin ends, its reservations are released before its waiters are removed.",
-        like: "A dead node swallows its own jobs again: a lease taken apart in the wrong order.",
+        does: "When an incarnation ends, its reservations are released before its waiters are removed.",
+        like: "The sessions of a dead node receive the jobs that were just released from it.",
     }
     SuspendedWaitsOffered {
         "suspended-waits-offered",
-        does: "Workers on an unreachable node are offered jobs.",
-        like: "Messages pushed to a consumer behind a partition.",
+        does: "Waiters on a suspended node receive jobs.",
+        like: "Jobs are assigned to workers that a network partition has cut off.",
     }
     ResumeOffersNothing {
         "resume-offers-nothing",
-        does: "A node that reconnects is not offered the jobs that became ready in the meantime.",
-        like: "A consumer that hangs beside a full queue after a fail-over.",
+        does: "The waiters of a resumed node do not receive the jobs that became ready in the meantime.",
+        like: "After a failover, a worker stays blocked although jobs are ready.",
     }
     DeliversWithoutLease {
         "delivers-without-lease",
         does: "A job is delivered although the node's delivery lease has expired.",
-        like: "A worker behind a partition starts on a job that the others have given away: a lease that nobody looks at.",
+        like: "A partitioned worker starts a job that the cluster has given to another worker.",
     }
     LeaseOutlivesItsEnd {
         "lease-outlives-its-end",
-        does: "A delivery lease is extended while its jobs are being reclaimed.",
-        like: "Two owners for a moment: a lease renewed between the decision to end it and the end.",
+        does: "A delivery lease is extended while its reservations are being revoked.",
+        like: "A job briefly has two holders, because the lease is renewed while it is being revoked.",
     }
     StaleJobTold {
         "stale-job-told",
         does: "A node that was paused delivers a job that its group has given to another worker.",
-        like: "Two workers after a long pause of one machine: a lease that is looked at before the wait, not behind it.",
+        like: "Two workers run one job after a long pause, because the lease is checked before the pause and not after it.",
     }
     TakesEverywhere {
         "takes-everywhere",
         does: "A reserve over several groups takes a job from each.",
-        like: "Jobs held by nobody who knows of them: the answer to a request that was already answered.",
+        like: "The extra jobs stay reserved, although no client has received them.",
     }
     PutIgnoresOwner {
         "put-ignores-owner",
         does: "A group accepts jobs for a tube that another group owns.",
-        like: "A job in a partition that nobody reads: writes with an old map of the cluster.",
+        like: "A write that uses a stale routing table stores a job in a group where no worker looks for it.",
     }
     StaleOwnerSettles {
         "stale-owner-settles",
         does: "A client can release, bury or touch a job that another client has reserved.",
-        like: "A lock without a fencing token: the locks of etcd, Jepsen 2020.",
+        like: "A former holder can still act, as with a lock without a fencing token: etcd's locks, Jepsen 2020.",
     }
     TtrNotInSnapshot {
         "ttr-not-in-snapshot",
         does: "Reservations loaded from a snapshot never time out.",
-        like: "A lease without an end after a restart: timers that only memory knows.",
+        like: "A job stays reserved forever after a restart, because its timer was only in memory.",
     }
     BatchHoleAccepted {
         "batch-hole-accepted",
         does: "A batch is applied although an earlier one is missing.",
-        like: "Operations overtake each other when they are sent again: a producer without a sequence check.",
+        like: "Resent commands are reordered, as with a producer that has no sequence check.",
     }
     AcknowledgedBeforeFsync {
         "acknowledged-before-fsync",
         does: "The log reports an entry as durable before it is synced.",
-        like: "Acknowledged writes lost at a power cut: NATS JetStream, Jepsen 2025.",
+        like: "A power failure loses acknowledged writes: NATS JetStream, Jepsen 2025.",
     }
     FsyncSkipped {
         "fsync-skipped",
         does: "The log is written but not synced.",
-        like: "The same, one layer below: write-ahead logs synced once a second.",
+        like: "A power failure loses acknowledged writes, as with write-ahead logs that sync only once a second.",
     }
     FsyncErrorTrusted {
         "fsync-error-trusted",
         does: "A failed log write is retried and treated as successful.",
-        like: "Pages that a failed fsync dropped: PostgreSQL 2018; Rebello et al., ATC 2020.",
+        like: "Pages that a failed fsync dropped are lost: PostgreSQL 2018; Rebello et al., ATC 2020.",
     }
     VoteNotPersisted {
         "vote-not-persisted",
         does: "A vote is granted but not stored.",
-        like: "Two leaders in one term: against the first rule of Raft's figure 2.",
+        like: "A term can have two leaders. Figure 2 of the Raft paper requires votes to be persistent.",
     }
     AppliedIndexNotAtomic {
         "applied-index-not-atomic",
         does: "The applied index and the state are written separately.",
-        like: "Entries applied twice after a crash: etcd issue 13766.",
+        like: "After a crash, the applied index does not match the state: etcd issue 13766.",
     }
     LogHoleAccepted {
         "log-hole-accepted",
         does: "An append that leaves a gap in the log is accepted.",
-        like: "A leader's failed read becomes a hole on its followers: openraft issue 1795.",
+        like: "A failed read on the leader leaves a gap in its followers' logs: openraft issue 1795.",
     }
     TornTailInTheMiddle {
         "torn-tail-in-the-middle",
         does: "Corruption anywhere in the log is treated as an incomplete last write.",
-        like: "Committed entries dropped silently: Alagappan et al., FAST 2018.",
+        like: "Committed entries are silently dropped: Alagappan et al., FAST 2018.",
     }
     PurgeBeforeDurable {
         "purge-before-durable",
         does: "The log is purged beyond the state on disk.",
-        like: "Nothing left to replay after a power cut.",
+        like: "After a power failure, the entries that are needed to recover the state are gone.",
     }
     StateAheadOfLog {
         "state-ahead-of-log",
         does: "The state is written before its entries are in the local log.",
-        like: "A node whose state holds what no log has any more.",
+        like: "After a power failure, a node's state contains entries that its log has lost.",
     }
     SnapshotNotChecked {
         "snapshot-not-checked",
         does: "A snapshot is installed without verifying its checksums.",
-        like: "A damaged snapshot replaces a sound state: NATS issue 7556.",
+        like: "A corrupt snapshot replaces a valid state: NATS issue 7556.",
     }
     RemovedMemberVotes {
         "removed-member-votes",
         does: "The removal of a member is not stored.",
-        like: "A member that is none counts for a majority after a restart: openraft issue 1808.",
+        like: "After a restart, a removed member counts toward the majority: openraft issue 1808.",
     }
     WallClockOfLeader {
         "wall-clock-of-leader",
         does: "A new leader takes the cluster time from its wall clock.",
-        like: "A stepped clock ends leases at once or never, at the next fail-over.",
+        like: "If that clock was stepped, timers and leases expire too early or too late after a failover.",
     }
     IsolatedLeaderServes {
         "isolated-leader-serves",
         does: "A leader keeps serving after it has lost its majority.",
-        like: "An old leader that serves: etcd issue 20418.",
+        like: "A deposed leader serves stale data: etcd issue 20418.",
     }
     SleepingLeaderExpires {
         "sleeping-leader-expires",
         does: "A leader that was paused treats the other nodes as unreachable.",
-        like: "Live leases expired by a node that was paused.",
+        like: "The sessions of healthy nodes expire because the leader was paused.",
     }
     ReadWithoutIndex {
         "read-without-index",
         does: "A read is served from local state without a read index.",
-        like: "Stale reads: etcd and Consul, Jepsen 2014.",
+        like: "Reads return stale data: etcd and Consul, Jepsen 2014.",
     }
     DeleteBeforeCommit {
         "delete-before-commit",
         does: "A delete is acknowledged before it is committed.",
-        like: "A deleted job comes back after a fail-over: an acknowledgement without a majority.",
+        like: "A deleted job reappears after a failover, because no majority had stored the delete.",
     }
     TtrLostAtFailover {
         "ttr-lost-at-failover",
-        does: "A new leader does not fire deadlines.",
-        like: "Time-outs that end with the leader who counted them: etcd issue 9888.",
+        does: "A new leader does not fire timers.",
+        like: "Timers are lost when the leader changes: etcd issue 9888.",
     }
     StaleDiskVotes {
         "stale-disk-votes",
         does: "A node votes although its disk is an old copy.",
-        like: "Committed entries outvoted by a restored volume.",
+        like: "A node on a restored volume helps to elect a leader that lacks committed entries.",
     }
     CopyTakesPart {
         "copy-takes-part",
         does: "A process on a copied data directory is accepted as the original node.",
-        like: "A restored or cloned member beside the living one: two votes, or two clusters, under one identity.",
+        like: "Two processes share one identity, which can cause double votes or split the cluster.",
     }
     DeathUncounted {
         "death-uncounted",
         does: "A message that has used up its retries is not counted.",
-        like: "Jobs that vanish without a trace in any figure.",
+        like: "Messages disappear without showing up in any counter.",
     }
     NodeLossIsFailure {
         "node-loss-is-failure",
         does: "The loss of a node counts as a failure of its workers' messages.",
-        like: "Retries used up by a rolling restart: jobs that die although no worker failed.",
+        like: "A rolling restart uses up the retries of messages, although no worker failed.",
     }
     OldLeaseSettles {
         "old-lease-settles",
-        does: "An old lease can acknowledge a message that another worker has.",
-        like: "An acknowledgement without a fencing token: a message deleted while another worker has it.",
+        does: "An old message lease can acknowledge a message that another worker has.",
+        like: "A message is deleted while another worker processes it, because the fencing token is not checked.",
     }
     FreedPlaceServesNobody {
         "freed-place-serves-nobody",
         does: "A concurrency slot that becomes free is not offered to waiting workers.",
-        like: "A queue with a limit that stands still beside idle workers.",
+        like: "A queue with a concurrency limit stalls although workers are idle.",
     }
     ConcurrencyIgnored {
         "concurrency-ignored",
         does: "A queue's concurrency limit is ignored.",
-        like: "A downstream service overrun by its own queue.",
+        like: "The queue overloads the service that it feeds.",
     }
     OrderLostInBackOff {
         "order-lost-in-back-off",
         does: "The next message of an ordered key starts while the previous one is in backoff.",
-        like: "Order within a group that holds only as long as nothing fails.",
+        like: "The messages of a key stay in order only as long as none fails.",
     }
     TurnsIgnored {
         "turns-ignored",
         does: "A fair queue delivers by age instead of rotating between keys.",
-        like: "One tenant's backlog in front of everybody else's first message.",
+        like: "One tenant's backlog delays the messages of all other tenants.",
     }
     BucketNeverEmpty {
         "bucket-never-empty",
         does: "A queue's rate limit is not enforced.",
-        like: "A rate limit that limits nothing.",
+        like: "Messages are delivered faster than the limit allows.",
     }
     DuplicateTaken {
         "duplicate-taken",
         does: "A message with a repeated deduplication ID is accepted.",
-        like: "A customer who gets the same mail twice.",
+        like: "The work is done twice; for example, a customer receives the same email twice.",
     }
     RequestForgotten {
         "request-forgotten",
         does: "An idempotency key is not stored.",
-        like: "Doubles after each lost answer.",
+        like: "A request that is retried after a lost response takes effect twice.",
     }
     ExpiresEarly {
         "expires-early",
         does: "Messages expire after half of their retention period.",
-        like: "Retention that counts from the wrong moment.",
+        like: "Messages are discarded while they should still be kept.",
     }
     LoopUnseen {
         "loop-unseen",
         does: "A cycle of dead-letter queues is accepted.",
-        like: "Dead letters that go round for ever.",
+        like: "Failed messages move between dead-letter queues forever.",
     }
     KeyDelayIgnored {
         "key-delay-ignored",
@@ -290,24 +290,24 @@ bugs! {
 }
 
 impl Bug {
-    /// The one of that name.
+    /// Returns the bug with this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 }
 
-/// Whether this process has that bug. Never in a product.
+/// Returns whether the bug is active, which it never is without the feature `seeded-bugs`.
 #[cfg(not(feature = "seeded-bugs"))]
 #[inline(always)]
 pub const fn planted(_bug: Bug) -> bool {
     false
 }
 
-/// Whether this process has that bug: whether `SEEDED_BUG` names it.
+/// Returns whether the bug is active, that is, whether `SEEDED_BUG` names it.
 ///
 /// # Panics
 ///
-/// If `SEEDED_BUG` names no bug: a suite that looks for nothing would find nothing.
+/// If `SEEDED_BUG` is set to an unknown name. The tests would otherwise run without a bug and silently pass.
 #[cfg(feature = "seeded-bugs")]
 pub fn planted(bug: Bug) -> bool {
     static CHOSEN: std::sync::OnceLock<Option<Bug>> = std::sync::OnceLock::new();
@@ -323,12 +323,12 @@ pub fn planted(bug: Bug) -> bool {
     *chosen == Some(bug)
 }
 
-/// [`Bug::MapOrderInApply`]: brings `list` into the order of a hash map, which each map draws anew.
+/// The hook for [`Bug::MapOrderInApply`]. It does nothing without the feature `seeded-bugs`.
 #[cfg(not(feature = "seeded-bugs"))]
 #[inline(always)]
 pub fn map_order<T>(_list: &mut [T]) {}
 
-/// [`Bug::MapOrderInApply`]: brings `list` into the order of a hash map, which each map draws anew.
+/// If [`Bug::MapOrderInApply`] is active, shuffles `list` like the iteration order of a randomly seeded hash map.
 #[cfg(feature = "seeded-bugs")]
 pub fn map_order<T: std::hash::Hash>(list: &mut [T]) {
     use std::hash::BuildHasher;
@@ -353,7 +353,7 @@ mod tests {
     #[cfg(not(feature = "seeded-bugs"))]
     #[test]
     fn a_product_has_none_of_them() {
-        // Known before anything runs: the compiler removes what stands behind it.
+        // The result is a compile-time constant, so the compiler removes the code that it guards.
         const { assert!(!planted(Bug::FsyncSkipped)) };
         assert!(Bug::ALL.iter().all(|bug| !planted(*bug)));
     }

@@ -1,9 +1,11 @@
+//! Cluster time and durations.
+
 use serde::{Deserialize, Serialize};
 
-/// Cluster time: milliseconds in the log, stamped by leaders, never decreasing. Comparable only
-/// with other values of the same cluster; nothing may assume that it is a wall clock.
+/// A point in *cluster time*, the replicated clock, in milliseconds (design 4).
 ///
-/// Source: design 4.
+/// The leader stamps each log entry with it, and it never decreases. It is comparable only with other values of the
+/// same cluster, and need not match any wall clock.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
@@ -11,33 +13,33 @@ use serde::{Deserialize, Serialize};
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// The moment `delay` later; stays at the end of time instead of wrapping.
+    /// Adds `delay`, saturating at the maximum.
     pub fn after(self, delay: Seconds) -> Self {
         self.after_ms(delay.as_ms())
     }
 
-    /// The moment `ms` milliseconds later; stays at the end of time instead of wrapping.
+    /// Adds `ms` milliseconds, saturating at the maximum.
     pub fn after_ms(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))
     }
 
-    /// The moment `ms` milliseconds earlier; stays at 0 instead of wrapping.
+    /// Subtracts `ms` milliseconds, saturating at 0.
     pub fn before_ms(self, ms: u64) -> Self {
         Self(self.0.saturating_sub(ms))
     }
 
-    /// Milliseconds from `earlier` to `self`; 0 if `earlier` is later.
+    /// Returns the milliseconds from `earlier` to `self`, or 0 if `earlier` is later.
     pub fn ms_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// Whole seconds from `earlier` to `self`, truncated towards zero as statistics are.
+    /// Returns the seconds from `earlier` to `self`, rounded down as in beanstalkd's statistics.
     pub fn seconds_since(self, earlier: Self) -> u64 {
         self.ms_since(earlier) / 1000
     }
 }
 
-/// A duration a client asked for: whole seconds, 0 to 2^32-1 (protocol 2.3).
+/// A duration in whole seconds, such as a delay, TTR or pause (protocol 2.3).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
@@ -45,7 +47,6 @@ impl Timestamp {
 pub struct Seconds(pub u32);
 
 impl Seconds {
-    /// The same duration in milliseconds.
     pub fn as_ms(self) -> u64 {
         u64::from(self.0) * 1000
     }

@@ -1,69 +1,63 @@
+//! Validated tube names.
+
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits;
 
-/// A tube's name: 1 to 200 bytes out of `A–Z a–z 0–9 - + / ; . $ _ ( )`, not starting with `-`.
-/// Holding one is the proof that it was checked. Cheap to clone.
-///
-/// Source: protocol 2.5.
+/// A valid tube name: 1 to 200 bytes from `A–Z a–z 0–9 - + / ; . $ _ ( )`, not starting with `-` (protocol 2.5). It is
+/// cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TubeName(Arc<str>);
 
-/// Why some bytes are no tube name.
+/// The reason why a tube name is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TubeNameError {
-    /// No byte at all.
     #[error("a tube name must not be empty")]
     Empty,
-    /// Starts with `-`.
     #[error("a tube name must not start with '-'")]
     LeadingHyphen,
-    /// More than 200 bytes.
+    /// Holds the actual length in bytes.
     #[error("a tube name must not exceed 200 bytes, but this one has {0}")]
     TooLong(usize),
-    /// A byte outside the alphabet.
     #[error("a tube name may contain only letters, digits and - + / ; . $ _ ( )")]
     InvalidByte,
 }
 
 impl TubeName {
-    /// The tube that always exists, used and watched by every new connection.
+    /// Returns `default`, the tube that always exists and that a new connection uses and watches.
     pub fn default_tube() -> Self {
         Self("default".into())
     }
 
-    /// Checks `raw` against the protocol's alphabet and bounds.
+    /// Validates `raw` as a tube name.
     ///
-    /// # Errors
-    ///
-    /// The first breach in the order empty, alphabet, leading hyphen, length.
+    /// If it breaks several rules, the error is the first of: empty, invalid byte, leading hyphen, too long.
     pub fn parse(raw: &[u8]) -> Result<Self, TubeNameError> {
         match raw {
             [] => Err(TubeNameError::Empty),
             _ if !raw.iter().all(|byte| Self::allows(*byte)) => Err(TubeNameError::InvalidByte),
             [b'-', ..] => Err(TubeNameError::LeadingHyphen),
             _ if raw.len() > limits::TUBE_NAME_BYTES_MAX => Err(TubeNameError::TooLong(raw.len())),
-            // The alphabet is ASCII, so this cannot fail; it is checked all the same.
+            // All allowed bytes are ASCII, so this conversion cannot fail.
             _ => std::str::from_utf8(raw)
                 .map(|text| Self(text.into()))
                 .map_err(|_| TubeNameError::InvalidByte),
         }
     }
 
-    /// Whether `byte` may stand in a tube name (the first byte may not be `-`).
+    /// Returns whether `byte` may occur in a tube name. The first byte additionally must not be `-`.
     pub fn allows(byte: u8) -> bool {
         byte.is_ascii_alphanumeric() || b"-+/;.$_()".contains(&byte)
     }
 
-    /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether this is `default`, the tube that never vanishes.
+    /// Returns whether this is the tube `default`, which is never removed.
     pub fn is_default(&self) -> bool {
         &*self.0 == "default"
     }

@@ -1,4 +1,4 @@
-//! Adf.QueueServer's protocol as its specification has it.
+//! Tests the Adf codec against an independent client that follows the protocol's specification.
 
 #[path = "property/adf.rs"]
 mod adf;
@@ -62,7 +62,7 @@ fn each_action_is_decoded_and_gets_its_response_fields() {
     }
 }
 
-/// The answer to a wrong frame.
+/// Returns the error response to an invalid frame.
 fn error_reply(encoding: Encoding, form: Form, frame: &[u8]) -> Reply {
     match encoding.decode_request(frame) {
         Err(RequestError::Invalid(response)) => form.reply(&response).expect("a reply"),
@@ -153,7 +153,7 @@ fn a_body_that_an_encoding_cannot_represent_is_an_error() {
     assert!(encode_pull_response(Encoding::Binary, Form::Binary, vec![0xff; 65_535]).is_ok());
 }
 
-/// Sound frames with a few bytes changed, cut and doubled: pure noise has no request id.
+/// Mutates valid frames, because purely random bytes would rarely contain a request ID.
 #[test]
 fn mutated_frames_satisfy_the_codec_properties() {
     let seed = std::env::var("TRELLIS_SEED")

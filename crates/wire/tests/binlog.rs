@@ -1,5 +1,5 @@
-//! A beanstalkd's log, seeded: what is written is read again, however it is cut into pieces; what is damaged is named and
-//! never read as something else; and no bytes make the decoder panic.
+//! Randomized tests of the binlog codec: records round-trip however the file is split, structural corruption is
+//! reported, and no input causes a panic.
 
 use bytes::{Bytes, BytesMut};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -40,7 +40,7 @@ fn random_jobs(random: &mut StdRng) -> Vec<Job> {
     .collect()
 }
 
-/// A file as beanstalkd 1.12 has it while it runs: longer than what is in it.
+/// Encodes a file that ends in `zeros` bytes of padding, like the preallocated files of a running beanstalkd 1.12.
 fn encode_file(jobs: &[Job], zeros: usize) -> Vec<u8> {
     let mut file = BytesMut::new();
     encode_version(&mut file);
@@ -67,7 +67,7 @@ fn matches_job(record: &Record, (header, tube, body): &Job) -> bool {
     record.header == *header && record.content == Some((tube.clone(), body.clone()))
 }
 
-/// Runs `story` with many seeds, and says which one failed.
+/// Runs `test` with 400 seeds, or only with `TRELLIS_SEED` if that is set, and reports the seed that fails.
 fn for_each_seed(test: impl Fn(&mut StdRng) + std::panic::RefUnwindSafe) {
     let requested_seed = std::env::var("TRELLIS_SEED").ok();
     let requested_seed = requested_seed.and_then(|text| text.parse().ok());
@@ -96,14 +96,14 @@ fn records_round_trip_at_any_chunk_size() {
     });
 }
 
-/// Killed between two writes, or cut off from power: the rest of the file is as it was made, zeros.
+/// After a kill or power failure in the middle of a record, the rest of the preallocated file is still zeros.
 #[test]
 fn a_torn_last_record_is_not_corruption() {
     for_each_seed(|random| {
         let jobs = random_jobs(random);
         let whole = encode_file(&jobs, 0);
         let last_record_start = encode_file(&jobs[..jobs.len() - 1], 0).len();
-        // The last byte of a record is never a zero.
+        // A record ends in an LF, so any shorter prefix lacks a nonzero byte.
         let written = random.random_range(last_record_start..whole.len());
         let mut file = whole[..written].to_vec();
         file.resize(whole.len() + 200, 0);
@@ -147,7 +147,7 @@ fn a_truncated_file_is_reported_as_corrupt_at_its_last_record() {
     });
 }
 
-/// There are no checksums, so a changed body or count can't be seen; but nothing that was changed moves other jobs.
+/// The format has no checksums, so a changed body or counter cannot be detected. It must not affect other jobs, though.
 #[test]
 fn a_flipped_bit_changes_at_most_one_job_or_is_reported() {
     for_each_seed(|random| {
@@ -185,7 +185,8 @@ fn a_corrupt_file_decodes_the_same_at_any_chunk_size() {
     });
 }
 
-/// One job as a machine writes it whose numbers are laid out by `numbers`: (place, length, value).
+/// Builds a record with a custom header layout and the body `hello`. `name` includes its length prefix, and each of
+/// `fields` is (offset, width, value).
 fn raw_record(name: &[u8], header: usize, fields: &[(usize, usize, u64)]) -> Vec<u8> {
     let mut record = name.to_vec();
     let start = record.len();

@@ -1,6 +1,7 @@
-//! Hostile bytes, seeded: whatever arrives, the decoder neither panics nor hoards nor loses count.
+//! Feeds random input to the beanstalkd decoders. They must not panic or depend on how the input is split, and the
+//! request decoder's buffer must stay bounded.
 //!
-//! The same property is fuzzed in `fuzz/`; this test needs no special tool.
+//! The targets in `fuzz/` check the same properties, but this test needs no special tools.
 
 mod property;
 
@@ -8,7 +9,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use property::{decode_replies, decode_requests};
 
-/// Pieces that make deep states likely: pure noise rarely gets past the first word.
+/// Pieces of the protocol from which the input is built, because purely random bytes would rarely form a command.
 const FRAGMENTS: &[&[u8]] = &[
     b"put ",
     b"put 0 0 1 ",

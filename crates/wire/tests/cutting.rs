@@ -1,4 +1,4 @@
-//! However the network cuts the stream, the client said the same thing.
+//! Tests that requests and replies round-trip, however the network splits the byte stream.
 
 mod property;
 
@@ -18,9 +18,9 @@ fn tube() -> impl Strategy<Value = TubeName> {
 fn body() -> impl Strategy<Value = Bytes> {
     prop_oneof![
         vec(any::<u8>(), 0..40),
-        // Bodies that look like the protocol itself.
+        // A body that looks like protocol text.
         Just(b"\r\n\r\nquit\r\n".to_vec()),
-        // Long enough to be handed out as a slice of the buffer.
+        // Sizes around the threshold above which a body is a slice of the buffer rather than a copy.
         vec(any::<u8>(), 2_040..2_060),
     ]
     .prop_map(Bytes::from)
@@ -97,7 +97,7 @@ fn reply() -> impl Strategy<Value = Reply> {
     ]
 }
 
-/// Everything at once: good lines, bad lines, long lines, bodies with every ending.
+/// Returns a mix of valid, invalid and overlong lines, and of bodies with and without a correct CRLF.
 fn mixed_input() -> Vec<u8> {
     let mut input = Vec::new();
     input.extend_from_slice(b"list-tube-used\r\n\r\nuse a\rb\r\nuse a\nb\r\nquit\0\r\n");

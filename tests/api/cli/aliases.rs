@@ -1,4 +1,4 @@
-//! The command lines of hosted queue services work as typed.
+//! Aliases that let the CLI accept command lines written for hosted queue services.
 
 use serde_json::json;
 

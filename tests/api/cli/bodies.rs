@@ -1,4 +1,4 @@
-//! Bodies arrive byte for byte.
+//! Message bodies reach workers, webhooks and API clients byte for byte.
 
 use std::{fs, net::TcpStream, time::Duration};
 
@@ -10,7 +10,7 @@ use trellis_tests::{
 
 use super::{Release, Shell, binary};
 
-/// The flag that each body needs, the body, and its base64.
+/// Test cases: the flag that `queues send` needs, the body, and its base64 encoding.
 const BODIES: [(&str, &[u8], &str); 5] = [
     ("", b" {}\r\n", "IHt9DQo="),
     ("", b"null", "bnVsbA=="),
@@ -27,7 +27,8 @@ fn send_all(shell: &Shell) {
     }
 }
 
-/// What `trellis worker` passes to its command, with a bar after each body.
+/// Runs `trellis worker` until `count` messages are done. Returns the bodies that its command received, each followed
+/// by `|`.
 fn run_worker(shell: &Shell, count: usize) -> Vec<u8> {
     let mut worker = shell.start("worker --queue q --exec cat>>got;printf\t'|'>>got", "");
     wait_for("processed messages", || {

@@ -1,4 +1,4 @@
-//! Commands say what they are about to discard, and what they have done.
+//! Commands that change or discard data: confirmation prompts, dry runs, and what they report after an interruption.
 
 use std::{fs, path::Path};
 

@@ -1,4 +1,4 @@
-//! Everyday commands: moving, pausing, streaming input, webhooks, tokens and throwaway clusters.
+//! Everyday commands: moving, pausing, streaming input, webhooks, tokens and ephemeral clusters.
 
 use std::{
     fs,
@@ -157,7 +157,7 @@ fn a_local_cluster_has_the_declared_queues_when_it_is_ready() {
         let project = format!("[[queues.sqs]]\nqueue = 'q'\n{rest}");
         fs::write(shell.path("p.toml"), project).expect("a file");
     };
-    // The first error shows without a cluster, the second only with one.
+    // The first error can be detected without a cluster, and the second only with one.
     for rest in ["DelaySeconds = 901", "dead_letter_queue = 'q'"] {
         declare(rest);
         let refused = shell.run("local --ephemeral --apply p.toml", "");

@@ -1,4 +1,4 @@
-//! Address lists, and servers other than a node of this release.
+//! The CLI's failover through a list of addresses, and its behavior with proxies and later releases.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::Shell;
 
-/// A server that chooses a status and a body by the request line, and records these lines.
+/// An HTTP server that chooses each response from the request line, and records those lines.
 pub(super) struct Mock {
     pub(super) address: SocketAddr,
     pub(super) requests: Arc<Mutex<Vec<String>>>,
@@ -54,7 +54,8 @@ impl Mock {
     }
 }
 
-/// A port that refuses connections for as long as the socket exists.
+/// Returns a socket that is bound but not listening, and its address. Connections are refused for as long as the socket
+/// exists.
 pub(super) fn closed_port() -> (OwnedFd, SocketAddr) {
     let socket =
         net::socket(net::AddressFamily::INET, net::SocketType::STREAM, None).expect("a socket");

@@ -1,4 +1,4 @@
-//! What happened to a message, and who has it.
+//! Message history in the CLI and the API: searches, timelines, resending, and the list of workers.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -70,6 +70,7 @@ impl Shell {
     }
 }
 
+/// Returns an array with the value at the JSON `pointer` of each item, or null where it is missing.
 fn pluck(list: &Value, pointer: &str) -> Value {
     let items = list.as_array().expect("a list").iter();
     items
@@ -257,7 +258,7 @@ fn a_search_counts_the_messages_whose_body_it_could_not_read() {
 #[test]
 fn pages_list_each_message_once() {
     let shell = Shell::new();
-    // Small segments.
+    // The low limit makes the history's segments small, so that the pages span several.
     shell.ok("queues create q --history 1h --history-bytes 100KiB");
     shell
         .run("queues send q --lines --label all=1", numbers(250))

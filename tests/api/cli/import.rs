@@ -21,7 +21,8 @@ fn import_line(source: &Shell, target: &Shell) -> String {
     )
 }
 
-/// A queue with two dead letters, a key that is blocked by a retry, and a redriven message behind a newer one.
+/// Returns a cluster whose queue `ledger` has two dead letters, a key that is blocked by a retry, and a redriven
+/// message that is queued after a newer one.
 fn ledger_fixture() -> Shell {
     let shell = Shell::new();
     shell.ok("queues create ledger --per-key-ordered --retry-delay 1h --dead-letter-queue failed --create-dead-letter-queue");
@@ -44,7 +45,7 @@ fn ledger_fixture() -> Shell {
         );
     }
     shell.ok("queues redrive failed msg_1");
-    // Larger than a beanstalkd put may be.
+    // This body exceeds the size limit of a beanstalkd put.
     shell
         .run(
             "queues send ledger --raw --key k --priority 7",
@@ -54,7 +55,7 @@ fn ledger_fixture() -> Shell {
     shell
 }
 
-/// Settings and messages, without ids and times.
+/// Returns a queue's settings and its ready, delayed and dead messages, without IDs and times.
 fn contents(shell: &Shell, queue: &str) -> Value {
     let states = ["ready", "delayed", "dead"].map(|state| {
         let mut messages = shell.get(&format!("{queue}/messages?state={state}"))["messages"].take();
@@ -85,7 +86,7 @@ fn queues_are_restored_with_settings_history_and_order_in_another_group() {
             "",
         )
         .expect_exit(1, "does not belong");
-    // In the source's shell, TRELLIS_API names the wrong cluster.
+    // In the source's shell, `TRELLIS_API` names the source cluster. The import must still use the target's API.
     for queue in ["failed", "ledger"] {
         let report = source.ok(&format!("{import} --tube {queue} --json")).json();
         assert_eq!(

@@ -51,6 +51,7 @@ impl Outcome {
         }
     }
 
+    /// Asserts the exit code, and that standard output or standard error contains `text`.
     #[track_caller]
     fn expect_exit(self, code: i32, text: &str) -> Self {
         assert!(
@@ -65,7 +66,7 @@ impl Outcome {
     }
 }
 
-/// A process that is killed when the test ends.
+/// A process that is killed when this value is dropped.
 struct ChildGuard(Child);
 
 impl Drop for ChildGuard {
@@ -88,6 +89,7 @@ impl Shell {
         Self::with_server(&Release::V0_1.binary(), 1)
     }
 
+    /// Starts `groups` single-node groups that run the binary `server`.
     fn with_server(server: &Path, groups: u16) -> Self {
         let settings = [
             ("TRELLIS_PUSH_ALLOW", "127.0.0.0/8"),
@@ -117,7 +119,8 @@ impl Shell {
         command
     }
 
-    /// A line is split at spaces, or as a shell would if it has an argument in single quotes.
+    /// Starts `trellis` with `line` as its arguments. The line is split at spaces, or as a shell would if it has an
+    /// argument in single quotes.
     fn start(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
         self.command(&binary(), input.as_ref())
             .args(match line.contains(" '") {
@@ -132,7 +135,7 @@ impl Shell {
         Outcome::wait_for(self.start(line, input))
     }
 
-    /// Starts a line that is split as a shell would. Its standard input is a pipe.
+    /// Starts `trellis` in the background, with `line` split as a shell would. Its standard input is a pipe.
     fn spawn(&self, line: &str) -> ChildGuard {
         let mut command = self.command(&binary(), b"");
         command.args(shlex::split(line).expect("balanced quotes"));
@@ -148,7 +151,7 @@ impl Shell {
         user(&self.cluster, 0)
     }
 
-    /// `GET /v1/queues/PATH`, successful or not.
+    /// Returns the JSON body of `GET /v1/queues/PATH`, whatever the status.
     fn get(&self, path: &str) -> Value {
         self.api()
             .request("GET", &format!("/queues/{path}"), &Value::Null)
@@ -156,7 +159,7 @@ impl Shell {
     }
 }
 
-/// One JSON number per line.
+/// Returns the numbers from 1 to `count`, one per line.
 fn numbers(count: u32) -> String {
     (1..=count).map(|number| format!("{number}\n")).collect()
 }

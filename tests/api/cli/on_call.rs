@@ -23,7 +23,7 @@ impl Shell {
         })
     }
 
-    /// Fails the ready messages of a queue, each with the error for its body.
+    /// Pulls and fails all ready messages of a queue. `error` maps a message's body to its error text.
     fn fail_all(&self, queue: &str, error: impl Fn(u64) -> String) {
         loop {
             let pulled = self.api().expect_ok(
@@ -204,7 +204,7 @@ fn a_failing_stopped_or_paused_webhook_has_a_status() {
 
 #[test]
 fn dead_letters_are_counted_and_handled_by_source_and_cause() {
-    // The queues are in the other group.
+    // Place all queues in group 1, so that node 0 has to forward the requests.
     let shell = Shell::with_server(&binary(), 2);
     shell.ok("tubes place * --group 1");
     shell.ok("queues create orders --max-retries 0 --dead-letter-queue failed --create-dead-letter-queue");

@@ -1,4 +1,4 @@
-//! `trellis apply` compares exactly, and says where a file is wrong.
+//! `trellis apply` detects every difference between a project file and the cluster, and reports errors with their line.
 
 use std::fs;
 

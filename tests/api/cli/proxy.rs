@@ -1,4 +1,4 @@
-//! Interrupts a command at a chosen API request.
+//! A TCP proxy that interrupts a CLI command at a chosen API request.
 
 use std::{
     io::{Read as _, Write as _},
@@ -24,15 +24,19 @@ pub(crate) enum Fault {
 }
 
 struct FaultProxy {
+    /// The prefix of the requests to count.
     request: &'static str,
+    /// The number of matching requests until the fault, including the chosen one.
     remaining: AtomicUsize,
     fault: Fault,
+    /// Set when the proxy is holding back the response to the chosen request.
     triggered: AtomicBool,
+    /// Set when the proxy may forward or drop that response.
     released: AtomicBool,
 }
 
 impl Shell {
-    /// Runs a line with a fault at the `nth` request that begins with `request`.
+    /// Runs `trellis` through the proxy, and injects `fault` at the `nth` request that starts with `request`.
     pub(crate) fn interrupt(
         &self,
         line: &str,

@@ -1,4 +1,4 @@
-//! TLS in the command line, and the causes that certificate errors name.
+//! TLS connections from the CLI, and its error messages for failed handshakes.
 
 use std::{fs, net::TcpListener};
 

@@ -61,7 +61,7 @@ fn a_worker_repeats_every_kind_of_request_after_a_proxy_error() {
         .to_string();
     let mut is_down = false;
     let proxy = Mock::start(move |_| {
-        // Every other request fails, starting with the check of the queue.
+        // Every other request fails, starting with the worker's initial check of the queue.
         is_down = !is_down;
         match is_down {
             true => (502, "<h1>no backend</h1>".to_owned()),

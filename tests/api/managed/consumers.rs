@@ -43,7 +43,7 @@ fn a_lone_message_survives_an_outage_unless_the_grace_period_is_zero() {
             "/consumer",
             json!({"kind": "url", "url": receiver.url(), "outage_grace_s": grace}),
         );
-        // Omitting the setting keeps it.
+        // Setting the webhook again without `outage_grace_s` keeps the earlier value.
         set_webhook(queue, &receiver);
         queue.send(0..1);
         queue.wait_for_stat(outcome, 1);
@@ -118,7 +118,7 @@ fn no_new_message_goes_to_the_previous_consumer() {
 #[test]
 fn a_connection_that_is_never_established_is_an_outage_whatever_the_timeout() {
     let cluster = start_node();
-    // It never completes the TLS handshake.
+    // This listener never completes the TLS handshake.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}/", silent.local_addr().unwrap());
     let queue = Queue::create(

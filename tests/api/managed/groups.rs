@@ -9,7 +9,8 @@ use tungstenite::Message;
 
 use super::*;
 
-/// Takes the message of a queue through node 1, in the way that the queue is named after.
+/// Takes a message through node 1, with the protocol that the queue's name indicates. Dropping the result closes the
+/// worker's connection, if it has one.
 fn take(cluster: &Cluster, name: &str) -> Box<dyn Any> {
     match name {
         "beanstalk" => {
@@ -38,7 +39,7 @@ fn take(cluster: &Cluster, name: &str) -> Box<dyn Any> {
 #[test]
 fn a_worker_crash_costs_an_attempt_but_a_node_crash_does_not() {
     let cluster = Cluster::start_groups(&trellis_binary().unwrap(), 2, 1).unwrap();
-    // Returns once both groups use the routing table.
+    // The request returns once both groups use the routing table.
     let rule = r#"{"pattern":"other","groups":[1]}"#;
     let placed = http_request(
         cluster.admin_address(0),
@@ -52,7 +53,8 @@ fn a_worker_crash_costs_an_attempt_but_a_node_crash_does_not() {
         .map(|name| Queue::create(&cluster, name, json!({"max_retries": 0})));
     for queue in queues {
         queue.send(0..1);
-        // A stall of the test machine is a cluster fault, after which the message is delivered again.
+        // Retry, because a stall of the test machine counts as a cluster fault, and the message is then redelivered
+        // without a failure.
         wait_for("a counted failure", || {
             drop(take(&cluster, queue.name));
             queue.wait_for_stat("/queue/in_flight", 0);
@@ -68,7 +70,7 @@ fn a_worker_crash_costs_an_attempt_but_a_node_crash_does_not() {
         queue.wait_for_stat("/queue/in_flight", 0);
         assert_eq!(queue.stat("/queue/ready"), 1, "{}", queue.name);
     }
-    // The group stays down. That excuses no later delivery, because the group has no workers.
+    // Group 1 stays down. That must not excuse later timeouts, because no worker is connected through it.
     wait_for("a counted timeout during the outage", || {
         let options = json!({"timeout_s": 2, "wait_s": 20});
         user(&cluster, 0).expect_ok("POST", "/queues/lease/pull", options);

@@ -14,7 +14,7 @@ use trellis_tests::{
     wait_for,
 };
 
-/// One node that may send webhooks to this machine.
+/// Starts one node that may send webhooks to loopback.
 fn start_node() -> Cluster {
     let binary = trellis_binary().expect("the binary was built");
     Cluster::start_with_env(&binary, 1, &[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")]).expect("a node")
@@ -41,14 +41,14 @@ impl<'a> Queue<'a> {
             .expect_ok(method, &format!("/queues/{}{path}", self.name), body)
     }
 
-    /// The error code of a request that must be refused.
+    /// Sends a request that must fail, and returns its error code.
     fn expect_error(self, method: &str, path: &str, body: Value) -> String {
         self.client
             .expect_error(method, &format!("/queues/{}{path}", self.name), body)
             .1
     }
 
-    /// Sends these numbers under one key.
+    /// Sends one message for each number, all with the same key.
     fn send(self, bodies: Range<u32>) {
         let messages: Vec<_> = bodies
             .map(|body| json!({"body": body, "key": "k"}))
@@ -66,7 +66,7 @@ impl<'a> Queue<'a> {
         text(&self.expect_ok("POST", "/selections", json!({"all": true}))["selection"])
     }
 
-    /// A value of its statistics, by JSON pointer.
+    /// Returns the value at a JSON pointer in the queue's statistics.
     fn stat(self, pointer: &str) -> Value {
         self.expect_ok("GET", "/stats", Value::Null)
             .pointer(pointer)

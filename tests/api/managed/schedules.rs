@@ -1,4 +1,4 @@
-//! Schedules whose messages do not get through.
+//! Schedules whose message is refused by its queue or by the webhook receiver.
 
 use jiff::{SignedDuration, Timestamp};
 use trellis_tests::receiver::{Reaction, Receiver};

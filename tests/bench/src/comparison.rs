@@ -1,3 +1,5 @@
+//! The command-line options that `side-by-side`, `peers` and `managed` share.
+
 use std::path::PathBuf;
 
 use anyhow::Context;
@@ -6,40 +8,40 @@ use serde::Serialize;
 
 use crate::plan::{Load, Mix};
 
-/// What every comparison with servers that are started for it can be told.
+/// Options for a comparison that starts its own servers.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ComparisonArgs {
     /// The `trellis` binary.
     #[arg(long, default_value = "trellis")]
     pub(crate) trellis: PathBuf,
-    /// Nodes of the Trellis cluster.
+    /// Number of nodes in the Trellis cluster.
     #[arg(long, default_value_t = 3)]
     pub(crate) nodes: u16,
-    /// Where the servers write. It should be on the disk that you mean to use, not in memory.
+    /// Directory for the servers' data. It should be on the disk that you want to measure, not in memory.
     #[arg(long, default_value = "data/bench")]
     pub(crate) data_dir: PathBuf,
-    /// Seconds that count, in each round.
+    /// Measured seconds in each round.
     #[arg(long, short = 's', default_value_t = 3.0)]
     pub(crate) seconds: f64,
-    /// Seconds before them that do not.
+    /// Seconds of warm-up before each measurement.
     #[arg(long, default_value_t = 1.0)]
     pub(crate) warm_up: f64,
-    /// How often each server is measured under each load, in turn.
+    /// Number of times that each server is measured under each load.
     #[arg(long, default_value_t = 3)]
     pub(crate) rounds: usize,
-    /// Bytes of a job's body.
+    /// Size of a job's body in bytes.
     #[arg(long, default_value_t = 256)]
     pub(crate) body_bytes: usize,
-    /// Threads that drive.
+    /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     pub(crate) threads: usize,
-    /// Write the figures of all rounds as JSON into this file.
+    /// Write the results of all rounds to this file as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
 }
 
 impl ComparisonArgs {
-    /// A closed loop of so many connections, in beanstalkd's protocol.
+    /// Returns a closed-loop load on one tube, in the beanstalkd protocol.
     pub(crate) fn load(&self, mix: Mix, connections: usize, depth: usize) -> Load {
         Load {
             dialect: Default::default(),
@@ -59,7 +61,7 @@ impl ComparisonArgs {
         }
     }
 
-    /// Writes all figures into the file that was asked for, if one was.
+    /// Writes `results` to the file that `--json` names, if that option was given.
     pub(crate) fn write_json(&self, results: &impl Serialize) -> anyhow::Result<()> {
         let Some(path) = &self.json else {
             return Ok(());

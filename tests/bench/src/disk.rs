@@ -1,4 +1,4 @@
-//! The disk alone: what no server on it can be faster than.
+//! Measures the disk's sync latency, as a reference for the latencies of the servers that write to it.
 
 use std::io::Write;
 use std::path::Path;
@@ -7,18 +7,18 @@ use std::time::Instant;
 use anyhow::Context;
 use serde::Serialize;
 
-/// Writes that are timed: enough for a 99th percentile, and done within a second on most disks.
+/// The number of timed writes. It is enough for a 99th percentile, and takes under a second on most disks.
 const SAMPLES: usize = 200;
 const WRITE_BYTES: usize = 4096;
 
-/// How long it takes to append 4 KiB to a file and make them durable, in microseconds.
+/// The time to append 4 KiB to a file and sync it with `fdatasync`, in microseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct SyncLatency {
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
 }
 
-/// Times it now, in `dir`.
+/// Measures the sync latency with a temporary file in `dir`.
 pub(crate) fn probe(dir: &Path) -> anyhow::Result<SyncLatency> {
     let mut file = tempfile::tempfile_in(dir)
         .with_context(|| format!("can't write into {}", dir.display()))?;

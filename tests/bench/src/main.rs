@@ -1,8 +1,10 @@
-//! `trellis-bench`: drives any server that speaks beanstalkd's protocol, and says how fast it was.
+//! `trellis-bench`, a load generator and benchmark suite for Trellis and comparable servers.
 //!
-//! It knows nothing of Trellis but addresses, so beanstalkd and a Trellis cluster are measured by the same code. It
-//! reports the CPU that it used itself, so that it is seen not to be the bottleneck, and a run in which any operation
-//! failed says so and ends with exit code 1.
+//! It is a black-box client: the same driver loads beanstalkd, a Trellis cluster and other queues over their network
+//! protocols. It measures its own CPU usage, so that a reader can tell whether the load generator was the bottleneck.
+//!
+//! The exit code is 1 if an operation failed or a measurement is missing, and 2 for an error that aborts the command.
+//! See `docs/performance.md`.
 
 mod comparison;
 mod disk;
@@ -22,7 +24,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Benchmarks servers that speak beanstalkd's protocol.
+/// Load generator and benchmarks for Trellis and other queue servers.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
@@ -32,17 +34,17 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measure one server or cluster.
+    /// Measure one running server or cluster.
     Run(plan::RunArgs),
-    /// Measure two, in rounds A B A B, and print the ratio of their medians.
+    /// Measure two running servers in alternating rounds, and print the ratio of their median rates.
     Pair(pair::PairArgs),
-    /// Start beanstalkd (no log, default log, log synced at every write) and a Trellis cluster here, and print one table.
+    /// Start a Trellis cluster and beanstalkd (without a binlog, with one, and syncing every write), and compare them.
     SideBySide(side_by_side::SideBySideArgs),
-    /// Start each durable queue that is installed here beside a Trellis cluster, load them in turn, and print one table.
+    /// Start a Trellis cluster and each installed competing system, and compare them in alternating rounds.
     Peers(peers::PeersArgs),
     /// Measure webhooks, the HTTP API, SQS and CPU time, each against a baseline, and print one table.
     Managed(managed::ManagedArgs),
-    /// Start a Trellis cluster here, give it much of everything, and say what that took.
+    /// Start Trellis clusters and measure them with many tubes, connections and jobs.
     Scale(scale::ScaleArgs),
 }
 

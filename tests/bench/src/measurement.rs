@@ -1,4 +1,4 @@
-//! What a run found, as it is reported.
+//! The result of a run, and functions that read CPU and memory usage from `/proc`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::plan::Mix;
 
-/// The figures of one run.
+/// The result of applying one load once: a warm-up followed by a measured period.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct RunResult {
     pub(crate) targets: Vec<String>,
@@ -16,31 +16,34 @@ pub(crate) struct RunResult {
     pub(crate) depth: usize,
     pub(crate) body_bytes: usize,
     pub(crate) tubes: usize,
-    /// Operations per second that were asked for; `None` for a closed loop.
+    /// The requested operations per second of an open loop, or `None` for a closed loop.
     pub(crate) rate: Option<f64>,
     pub(crate) warm_up_seconds: f64,
     pub(crate) seconds: f64,
-    /// Operations that ended inside the measured time.
+    /// The number of operations that completed in the measured period. A batch counts once for each of its messages.
     pub(crate) operations: u64,
     pub(crate) per_second: f64,
+    /// The number of failures in the whole run, including the warm-up.
     pub(crate) failed: u64,
-    /// The first few failures, in words.
+    /// The messages of the first few failures.
     pub(crate) failures: Vec<String>,
-    /// By step: `put`, `reserve`, `delete`, `cycle`, `delivery`.
+    /// The latencies by step: `use`, `put`, `reserve`, `delete`, `cycle` or `delivery`. A step without samples is
+    /// absent.
     pub(crate) latency: BTreeMap<&'static str, Latency>,
-    /// The benchmark's own CPU in the measured time, each thread as a share of one core.
+    /// The CPU usage of each load generator thread in the measured period, as a fraction of one core.
     pub(crate) own_cpu_by_thread: Vec<f64>,
-    /// CPU of the watched processes in the measured time, together, in cores.
+    /// The total CPU usage of the watched processes in the measured period, in cores. `None` if no process is watched
+    /// or one has exited.
     pub(crate) server_cpu_cores: Option<f64>,
-    /// The same for the busiest of them.
+    /// The CPU usage of the busiest watched process, in cores.
     pub(crate) busiest_cpu_cores: Option<f64>,
-    /// Memory that the watched processes held together when the measured time ended.
+    /// The total resident memory of the watched processes at the end of the measured period.
     pub(crate) server_rss_bytes: Option<u64>,
-    /// The machine's load average of the last minute when the run began.
+    /// The machine's one-minute load average at the start of the run.
     pub(crate) load_average: f64,
 }
 
-/// A distribution, in microseconds.
+/// A summary of a latency distribution, in microseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Latency {
     pub(crate) count: u64,
@@ -53,7 +56,7 @@ pub(crate) struct Latency {
 }
 
 impl Latency {
-    /// Of a histogram in nanoseconds.
+    /// Summarizes a histogram whose values are in nanoseconds.
     pub(crate) fn from_histogram(histogram: &Histogram<u64>) -> Self {
         let quantile = |q| histogram.value_at_quantile(q) as f64 / 1e3;
         Self {
@@ -68,7 +71,7 @@ impl Latency {
     }
 }
 
-/// The machine's load average of the last minute; 0 where it can't be known.
+/// Returns the machine's one-minute load average, or 0 if it cannot be read.
 pub(crate) fn load_average() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ')
@@ -77,24 +80,24 @@ pub(crate) fn load_average() -> f64 {
         .unwrap_or(0.0)
 }
 
-/// CPU seconds that a process has used so far; `None` if it is gone.
+/// Returns the user and system CPU time that a process has used, or `None` if the process no longer exists.
 pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name is in brackets and may hold anything, so count from behind it.
+    // The command name is in parentheses and may contain any character, so count the fields from the last `)`.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let user: u64 = fields.nth(11)?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     Some((user + system) as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// Bytes of a process that are in memory; `None` if it is gone.
+/// Returns the resident memory of a process, or `None` if the process no longer exists.
 pub(crate) fn rss_bytes(pid: u32) -> Option<u64> {
     let statm = std::fs::read_to_string(format!("/proc/{pid}/statm")).ok()?;
     let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)
 }
 
-/// The highest resident memory of a process so far; `None` if it is gone.
+/// Returns the peak resident memory of a process, or `None` if the process no longer exists.
 pub(crate) fn peak_rss_bytes(pid: u32) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let kib = status

@@ -1,4 +1,5 @@
-//! Two servers in turn, so that what else the machine does strikes both alike.
+//! `trellis-bench pair`: measures two running servers in alternating rounds, so that other activity on the machine
+//! affects both alike.
 
 use std::path::PathBuf;
 
@@ -9,26 +10,27 @@ use crate::measurement::RunResult;
 use crate::plan::{Load, Plan, report_failures};
 use crate::{drive, table};
 
-/// `trellis-bench pair`
+/// The arguments of `trellis-bench pair`.
 #[derive(Debug, Args)]
 pub(crate) struct PairArgs {
-    /// The first server: host:port, or several with commas between them.
+    /// The first server, as host:port or a comma-separated list of them.
     #[arg(long)]
     a: String,
-    /// The second one; ratios are B to A.
+    /// The second server. The reported ratio is B divided by A.
     #[arg(long)]
     b: String,
-    /// How often each is measured, in turn.
+    /// Number of times that each server is measured.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     #[command(flatten)]
     load: Load,
-    /// Write the figures of all rounds as JSON into this file.
+    /// Write the results of all rounds to this file as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
 }
 
-/// Measures A B A B … and prints every round, the medians and their ratio. False if an operation failed.
+/// Measures A and B alternately, and prints every round, the medians and the ratio of the median rates. Returns false
+/// if an operation failed.
 pub(crate) fn run(args: &PairArgs) -> anyhow::Result<bool> {
     let plans = [("A", &args.a), ("B", &args.b)].map(|(name, target)| {
         Plan::new(std::slice::from_ref(target), &args.load, &[]).map(|plan| (name, plan))
@@ -71,7 +73,8 @@ pub(crate) fn run(args: &PairArgs) -> anyhow::Result<bool> {
     Ok(all_succeeded)
 }
 
-/// Medians over the rounds: operations per second, p50, p99, p99.9 of the whole operation.
+/// Returns four table cells, each a median over `rounds`: operations per second, and the p50, p99 and p99.9 latency of
+/// a whole operation.
 pub(crate) fn median_cells(rounds: &[RunResult]) -> Vec<String> {
     let latency = |metric: fn(&crate::measurement::Latency) -> f64| {
         table::format_micros(median_by(rounds, |round| {
@@ -86,12 +89,13 @@ pub(crate) fn median_cells(rounds: &[RunResult]) -> Vec<String> {
     ]
 }
 
-/// The median of a figure; with an even number of rounds the lower of the middle two. NaN if there is none.
+/// Returns the [`median`] of `metric` over `rounds`.
 pub(crate) fn median_by(rounds: &[RunResult], metric: impl Fn(&RunResult) -> f64) -> f64 {
     median(rounds.iter().map(metric).collect())
 }
 
-/// As [`median`], of plain values.
+/// Returns the median, or NaN if `values` is empty. For an even number of values it returns the lower of the middle
+/// two.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values

@@ -1,4 +1,4 @@
-//! What to do, how hard, and for how long.
+//! The description of a load, its validation, and the `trellis-bench run` command.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -11,93 +11,95 @@ use crate::drive::{Protocol, SQS_BATCH_MAX};
 use crate::measurement::RunResult;
 use crate::{drive, table};
 
-/// What one operation is.
+/// The commands that make up one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Mix {
-    /// A put, from sending it to `INSERTED`. The jobs stay in the server.
+    /// A put, timed until `INSERTED`. The jobs stay on the server.
     Put,
-    /// A put, a reserve and a delete, one after the other on one connection.
+    /// A put, a reserve and a delete, in sequence on one connection.
     Cycle,
-    /// A put on one address to a worker that waits on the next one, until the worker has the job.
+    /// A put at one address, timed until a worker that waits at the next address has the job.
     Delivery,
 }
 
-/// How a server is loaded.
+/// The load to generate: its protocol, operations, concurrency and duration.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Load {
-    /// What the server speaks.
+    /// The server's protocol.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) dialect: Protocol,
-    /// What one operation is.
+    /// The commands that make up one operation.
     #[arg(long, value_enum, default_value_t = Mix::Put)]
     pub(crate) mix: Mix,
-    /// Connections, spread over the addresses in turn. With `delivery`: pairs of a producer and a worker.
+    /// Number of connections, distributed round-robin over the addresses. With `delivery`, the number of producer and
+    /// worker pairs.
     #[arg(long, short = 'c', default_value_t = 64)]
     pub(crate) connections: usize,
-    /// Operations in flight per connection. With `delivery` always 1.
+    /// Operations in flight per connection. It is always 1 with `delivery`.
     #[arg(long, default_value_t = 1)]
     pub(crate) depth: usize,
     /// Messages per request, with the dialects `http`, `sqs` and `nats`. Results count messages; --rate counts batches.
     #[arg(long, default_value_t = 1)]
     pub(crate) batch: usize,
-    /// Bytes of a job's body; incompressible.
+    /// Size of a job's body in bytes. The content is pseudorandom.
     #[arg(long, default_value_t = 256)]
     pub(crate) body_bytes: usize,
-    /// Tubes, used by the connections in turn. With `delivery` each pair has its own.
+    /// Number of tubes, assigned round-robin to the connections. With `delivery`, each pair has its own tube.
     #[arg(long, default_value_t = 1)]
     pub(crate) tubes: usize,
     /// Use this tube or queue instead of a new one.
     #[arg(long, conflicts_with = "tubes")]
     pub(crate) tube: Option<String>,
-    /// Before each put, go to the next of so many tubes, named roam-0, roam-1, ...; 0: stay. With `put` only.
+    /// Switch tubes before each put, among this many named roam-0, roam-1, and so on. 0 disables this. Requires `--mix
+    /// put`.
     #[arg(long, default_value_t = 0)]
     pub(crate) roam: usize,
-    /// Operations per second in all (open loop): each is sent when it is due whatever became of the earlier ones, and
-    /// its latency counts from when it was due. Without it the loop is closed: a connection sends when it has an answer.
+    /// Total operations per second, in an open loop: latency is measured from each operation's scheduled time. Without
+    /// this option the loop is closed: a connection starts an operation when an earlier one finishes.
     #[arg(long)]
     pub(crate) rate: Option<f64>,
-    /// Seconds before anything counts.
+    /// Seconds of warm-up before the measurement.
     #[arg(long, default_value_t = 2.0)]
     pub(crate) warm_up: f64,
-    /// Seconds that count.
+    /// Measured seconds.
     #[arg(long, short = 's', default_value_t = 10.0)]
     pub(crate) seconds: f64,
-    /// Threads that drive. Look at their CPU in the report before raising this.
+    /// Number of load generator threads. Check their CPU usage in the report before raising this.
     #[arg(long, default_value_t = 1)]
     pub(crate) threads: usize,
-    /// Seconds without a reply after which an operation has failed.
+    /// Seconds without a reply after which the operations in flight count as failed.
     #[arg(long, default_value_t = 30.0)]
     pub(crate) patience: f64,
 }
 
-/// `trellis-bench run`
+/// The arguments of `trellis-bench run`.
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// host:port of a server; give it again for each node of a cluster.
+    /// A server's host:port. Repeat it for each node of a cluster.
     #[arg(long = "target", required = true)]
     targets: Vec<String>,
     #[command(flatten)]
     load: Load,
-    /// Write the figures as JSON into this file, or `-` for standard output instead of the table.
+    /// Write the result to this file as JSON. With `-`, print JSON instead of the table.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// A process whose CPU is reported too; give it again for each.
+    /// ID of a server process whose CPU usage is reported. Repeat it for each process.
     #[arg(long = "watch-pid")]
     watch_pids: Vec<u32>,
 }
 
-/// A load that was checked, and whom to load.
+/// A validated load, with the addresses to send it to.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) targets: Vec<SocketAddr>,
     pub(crate) load: Load,
-    /// Processes of the server, whose CPU is reported.
+    /// The server processes whose CPU and memory usage are reported.
     pub(crate) watched_pids: Vec<u32>,
 }
 
 impl Plan {
-    /// Checks the load and resolves the addresses.
+    /// Validates the load and resolves the addresses. Each of `targets` may be a comma-separated list.
     pub(crate) fn new(
         targets: &[String],
         load: &Load,
@@ -185,7 +187,7 @@ impl Plan {
     }
 }
 
-/// Measures once and reports. False if an operation failed.
+/// Runs the load once and prints the result. Returns false if an operation failed.
 pub(crate) fn run(args: &RunArgs) -> anyhow::Result<bool> {
     let plan = Plan::new(&args.targets, &args.load, &args.watch_pids)?;
     let result = drive::run(&plan)?;
@@ -204,7 +206,7 @@ pub(crate) fn run(args: &RunArgs) -> anyhow::Result<bool> {
     Ok(report_failures(&result))
 }
 
-/// Says what failed, if anything did. True if nothing did.
+/// Prints the run's failures to standard error. Returns true if there were none.
 pub(crate) fn report_failures(result: &RunResult) -> bool {
     if result.failed > 0 {
         eprintln!(

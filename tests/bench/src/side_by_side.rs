@@ -1,4 +1,5 @@
-//! beanstalkd and a Trellis cluster under the same loads on this machine, in one table.
+//! `trellis-bench side-by-side`: starts beanstalkd in three configurations and a Trellis cluster on this machine, and
+//! compares them under the same loads.
 
 use std::path::PathBuf;
 
@@ -11,7 +12,7 @@ use crate::plan::{Load, Mix, Plan, report_failures};
 use crate::servers::{Server, WorkDir};
 use crate::{disk, drive, table};
 
-/// `trellis-bench side-by-side`
+/// The arguments of `trellis-bench side-by-side`.
 #[derive(Debug, Args)]
 pub(crate) struct SideBySideArgs {
     #[command(flatten)]
@@ -19,18 +20,18 @@ pub(crate) struct SideBySideArgs {
     /// The `beanstalkd` binary.
     #[arg(long, default_value = "beanstalkd")]
     beanstalkd: PathBuf,
-    /// Only loads whose name holds this word.
+    /// Run only the scenarios whose name contains this text.
     #[arg(long)]
     only: Option<String>,
 }
 
-/// A load, with the name under which it is reported.
+/// A load, and the name under which it is reported.
 struct Scenario {
     name: &'static str,
     mix: Mix,
     connections: usize,
     depth: usize,
-    /// Operations per second; `None` for as many as go.
+    /// The operations per second of an open loop, or `None` for a closed loop.
     rate: Option<f64>,
 }
 
@@ -86,18 +87,19 @@ const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// The servers that are compared.
+/// The servers that are compared, in the order in which [`measure`] starts them.
 const SERVER_NAMES: &[&str] = &[
     "beanstalkd, no log",
     "beanstalkd -b",
     "beanstalkd -b -f0",
     "trellis",
 ];
-/// Places among [`SUBJECTS`] of those that the others are measured against.
+/// `NO_LOG` and `SYNCED` are the indexes of the two baselines in [`SERVER_NAMES`].
 const NO_LOG: usize = 0;
 const SYNCED: usize = 2;
 
-/// Measures every server under every load and prints one table for each load. False if an operation failed.
+/// Measures every server in each selected scenario, and prints one table per scenario. Returns false if an operation
+/// failed.
 pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
     let comparison = &args.comparison;
     let work_dir = WorkDir::new(&comparison.data_dir)?;
@@ -139,7 +141,8 @@ pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
     Ok(all_succeeded)
 }
 
-/// All rounds of one load, by subject. The servers are new, so that no load meets what another left behind.
+/// Runs all rounds of one scenario and returns the results per server. It starts new servers, so that jobs from an
+/// earlier scenario cannot affect this one.
 fn measure(
     args: &SideBySideArgs,
     scenario: &Scenario,
@@ -183,7 +186,8 @@ fn print_scenario(scenario: &Scenario, rounds: &[Vec<RunResult>]) {
         let mut row = vec![(*name).to_owned()];
         row.extend(median_cells(results));
         for baseline in [NO_LOG, SYNCED] {
-            // In an open loop all do as much as they are asked to; their latency tells them apart.
+            // In an open loop the rate is given, so a ratio of rates means nothing. The servers differ in latency
+            // instead.
             row.push(match scenario.rate {
                 None => format!("{:.2}", per_second(index) / per_second(baseline)),
                 Some(_) => String::new(),

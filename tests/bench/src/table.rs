@@ -1,11 +1,11 @@
-//! Figures as a person reads them.
+//! Formats results as text and Markdown tables.
 
 use std::fmt::Write;
 
 use crate::measurement::{Latency, RunResult};
 use crate::plan::Mix;
 
-/// One run: a headline, and a line for each step.
+/// Formats one run as a heading, a table with a row for each step, and a summary line.
 pub(crate) fn format_run(result: &RunResult) -> String {
     let mut text = String::new();
     let loop_kind = match result.rate {
@@ -42,7 +42,7 @@ pub(crate) fn format_run(result: &RunResult) -> String {
     text
 }
 
-/// Who used how much CPU, and what else the machine did.
+/// Formats the CPU usage of the load generator and the server, and the machine's load average.
 pub(crate) fn format_cpu(result: &RunResult) -> String {
     let threads: Vec<_> = result
         .own_cpu_by_thread
@@ -60,7 +60,7 @@ pub(crate) fn format_cpu(result: &RunResult) -> String {
     )
 }
 
-/// The step whose latency stands for the whole operation.
+/// Returns the latency of the step that represents a whole operation of the run's mix.
 pub(crate) fn main_latency(result: &RunResult) -> Option<&Latency> {
     let step = match result.mix {
         Mix::Put => "put",
@@ -82,7 +82,7 @@ fn latency_cells(latency: &Latency) -> [String; 6] {
     .map(format_micros)
 }
 
-/// Microseconds, in a unit in which they are easily read.
+/// Formats a duration in µs, ms or s, depending on its size.
 pub(crate) fn format_micros(micros: f64) -> String {
     if micros < 1_000.0 {
         format!("{micros:.0} µs")
@@ -93,7 +93,7 @@ pub(crate) fn format_micros(micros: f64) -> String {
     }
 }
 
-/// A Markdown table whose columns line up in a terminal as well.
+/// Formats a Markdown table, padded so that its columns also line up in a terminal.
 pub(crate) fn format_table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let rows: Vec<Vec<String>> = rows.collect();
     let width = |column: usize| {
@@ -111,7 +111,7 @@ pub(crate) fn format_table(header: &[&str], rows: impl Iterator<Item = Vec<Strin
         let mut text = String::from("|");
         for (column, width) in widths.iter().enumerate() {
             let cell = cells.get(column).map_or("", String::as_str);
-            // The first column is a name, the others are figures.
+            // The first column is a name and is left-aligned. The others are right-aligned, like numbers.
             let _ = if column == 0 {
                 write!(text, " {cell:<width$} |")
             } else {

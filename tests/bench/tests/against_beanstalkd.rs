@@ -1,4 +1,4 @@
-//! The benchmark's figures against what Debian's beanstalkd counted itself.
+//! Runs `trellis-bench run` against a real beanstalkd, and checks the results against beanstalkd's own statistics.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -93,7 +93,7 @@ fn every_counted_put_reached_the_server() {
 
     let counted = result["latency"]["put"]["count"].as_u64().expect("a count");
     let inserted = server.stat("total-jobs");
-    // The last put of each place in flight may be answered after the time is over.
+    // Up to 8 × 4 puts are in flight when the measured period ends. They reach the server but are not counted.
     assert!(
         counted > 0 && counted <= inserted && inserted <= counted + 8 * 4,
         "counted {counted}, made {inserted}"

@@ -1,5 +1,5 @@
-//! `trellis-bench peers` beside beanstalkd, with a cluster that is beanstalkd as well: what it leaves behind however it
-//! ends, and what a failed load does to the others.
+//! Tests that `trellis-bench peers` cleans up however it ends, and continues after a failed load. The peer is
+//! beanstalkd, and a script that also runs beanstalkd stands in for Trellis.
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Output, Stdio};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long anything here may take.
+/// The timeout of [`wait_until`].
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Takes the place of `trellis local` with one node.
+/// A script that imitates `trellis local` with one node by running beanstalkd.
 const FAKE_TRELLIS: &str = r#"#!/bin/sh
 [ "$1" = local ] || { echo 'no trellis'; exit; }
 while [ $# -gt 0 ]; do
@@ -56,7 +56,7 @@ impl Fixture {
         command
     }
 
-    /// Processes that were told of the folder in which servers run.
+    /// Returns the command lines of the beanstalkd processes that use this fixture's working directories.
     fn running_servers(&self) -> Vec<String> {
         let work_dir_prefix = format!("{}/run-", self.data_dir().display());
         let processes = std::fs::read_dir("/proc").expect("/proc").flatten();
@@ -70,7 +70,7 @@ impl Fixture {
             .collect()
     }
 
-    /// Folders in which servers ran.
+    /// Returns the names of the working directories that exist in the data directory.
     fn work_dirs(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.data_dir()).into_iter().flatten();
         entries
@@ -138,7 +138,7 @@ fn an_interrupted_or_killed_run_leaves_no_processes_or_directories() {
 #[test]
 fn a_failed_load_has_no_ratio_and_the_next_load_runs() {
     let fixture = Fixture::new();
-    // beanstalkd takes no body above 65,535 bytes.
+    // By default, beanstalkd rejects bodies above 65,535 bytes, so the first load fails.
     let output: Output = fixture
         .command(&["--loads", "put:2:1:70000 put:2", "--seconds", "0.3"])
         .output()

@@ -1,11 +1,11 @@
-//! Operations as people read them.
+//! Formats times and operations for findings.
 
 use crate::{
     Outcome, Run,
     history::{MILLI, Nanos, SECOND},
 };
 
-/// A moment since the first question, in seconds.
+/// Formats `time` in seconds since the first request of the run.
 pub(crate) fn format_time(run: &Run, time: Nanos) -> String {
     if time == Nanos::MAX {
         return "…".to_owned();
@@ -14,7 +14,7 @@ pub(crate) fn format_time(run: &Run, time: Nanos) -> String {
     format!("{}.{:06}s", time / SECOND, time % SECOND / 1_000)
 }
 
-/// One operation: when, whose, what, and what was answered.
+/// Formats one operation on one line: its start, duration, client, node, request and outcome.
 pub(crate) fn format_op(run: &Run, index: usize) -> String {
     let op = &run.ops[index];
     let (client, node) = run.client_and_node(op);
@@ -32,7 +32,7 @@ pub(crate) fn format_op(run: &Run, index: usize) -> String {
     )
 }
 
-/// Several, by time.
+/// Formats the operations with these indexes in order of invocation, without duplicates.
 pub(crate) fn format_ops(run: &Run, ops: impl IntoIterator<Item = usize>) -> Vec<String> {
     let mut ops: Vec<_> = ops.into_iter().collect();
     ops.sort_unstable();

@@ -1,5 +1,4 @@
-//! Which group has to do with what, where several share their tubes. Where there is one, it has to do with
-//! everything.
+//! Maps nodes, tubes and operations to Raft groups (shards). Without sharding, everything belongs to group 0.
 
 use std::collections::HashMap;
 
@@ -10,7 +9,7 @@ use crate::{
     history::{Call, GroupLayout, Reply},
 };
 
-/// Who owns what, for the whole history.
+/// The group of each node and the owners of each tube, over the whole run.
 #[derive(Debug)]
 pub(crate) struct GroupMap {
     all: Vec<GroupId>,
@@ -49,7 +48,7 @@ impl GroupMap {
         self.all.len() > 1
     }
 
-    /// `None` for what hands clients on to any node.
+    /// Returns `None` for a name that is in no group, such as a proxy that forwards to any node.
     pub(crate) fn group_of(&self, node: &str) -> Option<GroupId> {
         match self.is_sharded() {
             true => self.node_groups.get(node).copied(),
@@ -57,14 +56,14 @@ impl GroupMap {
         }
     }
 
-    /// Those that owned a tube at some time.
+    /// Returns the groups that owned `tube` at some time. A tube that the header does not list belongs to group 0.
     pub(crate) fn owners(&self, tube: &TubeName) -> &[GroupId] {
         self.tube_owners
             .get(tube)
             .map_or(&self.all[..1], Vec::as_slice)
     }
 
-    /// Whether a reserve from these tubes concerns several groups whatever was placed where.
+    /// Whether a reserve on `tubes` certainly involves several groups. Tubes that changed their owner are ignored.
     pub(crate) fn spans_groups(&self, tubes: &[TubeName]) -> bool {
         let sole_owners = tubes.iter().filter_map(|tube| match self.owners(tube) {
             [owner] => Some(*owner),
@@ -74,7 +73,8 @@ impl GroupMap {
         sole_owners.iter().any(|group| *group != sole_owners[0])
     }
 
-    /// Groups of which one, or each, had to answer.
+    /// Returns the groups that may have served `op`: that of its job if it has one, and otherwise the owners of its
+    /// tubes.
     pub(crate) fn involved(&self, op: &Operation) -> Vec<GroupId> {
         if !self.is_sharded() {
             return self.all.clone();
@@ -97,9 +97,11 @@ impl GroupMap {
         groups
     }
 
-    /// The group whose log carried an operation that was acknowledged and went through one, if that is sure.
+    /// Returns the group whose log contains `op`, if that is certain. The caller passes only acknowledged operations
+    /// that cannot bypass the log.
     pub(crate) fn committed_by(&self, op: &Operation) -> Option<GroupId> {
-        // Who waits in several groups and gets nothing has only looked.
+        // With sharding, a reserve that got no job may only have polled the groups, which writes no entry (design
+        // 17.4).
         let is_empty_reserve =
             matches!(op.call, Call::Reserve { .. }) && job_in_reply(op).is_none();
         match &*self.involved(op) {
@@ -109,7 +111,6 @@ impl GroupMap {
     }
 }
 
-/// The job that an answer names.
 fn job_in_reply(op: &Operation) -> Option<JobId> {
     match op.reply()? {
         Reply::Inserted { job } | Reply::Reserved { job, .. } | Reply::Found { job, .. } => {

@@ -1,11 +1,13 @@
+//! The invariants that the checker verifies.
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A promise that a history can break. The numbers are those of the list of invariants that all
-/// test instruments share.
+/// A guarantee that a history can violate. The `I` invariants apply to every run, `G` to sharded clusters and `M` to
+/// managed queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(missing_docs)] // `promise` says what each means
+#[allow(missing_docs)] // described by `description`
 pub enum Invariant {
     I1,
     I2,
@@ -39,7 +41,7 @@ pub enum Invariant {
 }
 
 impl Invariant {
-    /// What is also decided under managed load.
+    /// The invariants of managed queues, which are checked if the run has a managed workload.
     pub const MANAGED: [Self; 10] = [
         Self::M1,
         Self::M2,
@@ -53,10 +55,10 @@ impl Invariant {
         Self::M10,
     ];
 
-    /// What is decided besides if several groups share their tubes.
+    /// The invariants that are checked if the cluster has several groups.
     pub const SHARDED: [Self; 4] = [Self::G4, Self::G5, Self::G7, Self::G9];
 
-    /// All that this checker decides of any history.
+    /// The invariants that are checked in every history.
     pub const CORE: [Self; 15] = [
         Self::I1,
         Self::I2,
@@ -75,7 +77,7 @@ impl Invariant {
         Self::I20,
     ];
 
-    /// What is promised, in one sentence.
+    /// States the invariant in one sentence.
     pub fn description(self) -> &'static str {
         match self {
             Self::I1 => "an acknowledged put is never lost",

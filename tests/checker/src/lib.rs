@@ -1,28 +1,24 @@
-//! One checker for all instruments: it reads what clients asked and were told, what was broken
-//! meanwhile and what was left at the end, and decides which invariant did not hold.
+//! The workload generator and history checker that the fault-injection suites share.
 //!
-//! A [`history`] is recorded by whoever drives a queue: a simulation, or real
-//! processes. [`check`] turns it into a [`Verdict`]. A [`workload`] is the seeded script that all of
-//! them play.
+//! A [`workload`] is a seeded script for the clients. A simulation or a test with real processes runs it and records a
+//! [`history`]: the requests and replies, the injected faults, and the final state of the nodes. [`check`] turns that
+//! history into a [`Verdict`], which names the violated invariants. It uses three methods:
 //!
-//! How it decides, from the strongest to the cheapest:
+//! 1. *Linearizability per job.* Is there an order of the job's operations, each at an instant between its request and
+//!    its reply, that a single queue could have executed? An operation with an unknown outcome may take effect at any
+//!    later time, or never. Reservations and delays expire within time bounds. The search is that of Wing and Gong,
+//!    with Lowe's cache of visited configurations.
+//! 2. *Necessary conditions*, which need no search: IDs, bodies, delivery order, counters, digests, cluster time,
+//!    failed disks, the final state, and the rules of managed queues and groups.
+//! 3. *Linearizability per tube*, if the first two found nothing. The same search runs over all jobs of a tube, and
+//!    checks delivery order, `TIMED_OUT`, peeks, pauses and tube statistics.
 //!
-//! 1. *Every job by itself*, over the whole history: is there an order of the operations that
-//!    concern it, each at a moment between question and answer, that a single queue could have
-//!    carried out? What has no answer may have happened at any later moment, or never. Holds and
-//!    delays end within bounds of time. This is an exhaustive search (Wing and Gong, with Lowe's
-//!    memory of configurations).
-//! 2. *Every tube by itself*, the same search over all its jobs together: order of delivery, "nothing
-//!    is ready", heads of the tube. It has a budget; what it could not finish is named.
-//! 3. *Necessary conditions* that cost nothing: ids, bodies, order, counters, digests, time, a dead
-//!    disk that goes on answering, what is left at the end.
+//! Each search has a budget, and [`Coverage`] reports those that did not finish. The checks are designed to report a
+//! violation only if no order explains the history, so that an unknown outcome or a late reply does not fail a correct
+//! queue.
 //!
-//! The first two refuse a history only if no order explains it, the third only what no order can
-//! explain: an unknown outcome, a late answer or a fault never makes a sound queue look broken.
-//!
-//! Architecture invariants: no socket, no clock, no tasks. Why no library does the search: the ones
-//! there are want a model with one next state per operation; holds that run out at a moment known
-//! only within bounds have several.
+//! This crate uses no sockets, clocks or tasks. It has its own search because existing libraries require one next state
+//! per operation, and a reservation that expires at an uncertain time has several.
 
 pub mod checks;
 mod display;

@@ -1,4 +1,4 @@
-//! `trellis-check FILE…`: the verdict on recorded histories.
+//! The `trellis-check` command, which checks recorded histories and prints a verdict for each.
 
 use std::{
     io::{self, Write},
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
                 2
             }
         };
-        // A broken promise is worse than a run that proves nothing.
+        // A violation (1) takes precedence over an inconclusive run (2).
         exit_code = match (exit_code, code) {
             (1, _) | (_, 1) => 1,
             (exit_code, code) => exit_code.max(code),
@@ -52,6 +52,7 @@ fn check_file(file: &Path) -> Result<Verdict, String> {
     check(records).map_err(|error| error.to_string())
 }
 
+/// Prints the verdict and returns its exit code.
 fn print_verdict(file: &str, verdict: &Verdict, json: bool) -> u8 {
     let mut out = io::stdout().lock();
     let text = if json {
@@ -61,7 +62,7 @@ fn print_verdict(file: &str, verdict: &Verdict, json: bool) -> u8 {
     } else {
         format!("{file}\n{verdict}")
     };
-    // Whoever closed the pipe is not interested.
+    // A write error is ignored, because the reader may have closed the pipe.
     let _ = out.write_all(text.as_bytes());
     match verdict {
         verdict if verdict.passed() => 0,

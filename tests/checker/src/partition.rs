@@ -1,4 +1,12 @@
-//! The history by jobs and by tubes: each by itself is small enough to be searched.
+//! Splits a history by job and by tube, so that each part is small enough to search, and converts operations into
+//! search steps.
+//!
+//! Operations are identified by their index in `Run::ops`. Two kinds of operation may have had an effect that no client
+//! saw:
+//!
+//! - An *unseen reserve* may have reserved a job without its client learning of it. Its outcome is unknown, or the
+//!   cluster may have revoked its first reservation (design 7.9).
+//! - An *unseen put* has an unknown outcome, and no later reply showed its body, so the ID of its job is unknown.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,39 +19,40 @@ use crate::{
     search::Step,
 };
 
-/// Everything that concerns one job.
+/// The operations on one job.
 #[derive(Debug)]
 pub(crate) struct JobHistory {
     pub(crate) params: JobParams,
     pub(crate) tube: TubeName,
-    /// The operation that put it.
+    /// The index of the put that created the job.
     pub(crate) put: usize,
-    /// All operations that name it or were given it, the put included, by time.
+    /// The index of the put, followed by those of the operations that name or return the job, in order of invocation.
     pub(crate) ops: Vec<usize>,
 }
 
-/// Everything that concerns a tube as a whole.
+/// The jobs of one tube, and the operations on the tube as a whole.
 #[derive(Debug, Default)]
 pub(crate) struct TubeHistory {
-    /// Its jobs, by place in [`Plan::jobs`].
+    /// Indexes into [`Partition::jobs`].
     pub(crate) jobs: Vec<usize>,
-    /// Operations that concern no single job.
+    /// The indexes of the tube's kicks, pauses, peeks, `stats-tube` requests and reserves that timed out.
     pub(crate) ops: Vec<usize>,
-    /// When reserves were asked that nobody saw an answer of.
+    /// The invocation times of the unseen reserves that watched this tube, in ascending order.
     pub(crate) unseen_reserves: Vec<Nanos>,
-    /// When puts were asked whose job nobody ever saw.
+    /// The invocation times of the unseen puts into this tube, in ascending order.
     pub(crate) unseen_puts: Vec<Nanos>,
 }
 
-/// The history, sorted.
+/// A history, indexed by job and by tube.
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub(crate) jobs: Vec<JobHistory>,
+    /// Maps a job ID to its index in `jobs`.
     pub(crate) by_id: HashMap<u64, usize>,
     pub(crate) tubes: BTreeMap<TubeName, TubeHistory>,
-    /// Since when each session may be over.
+    /// For each session, the earliest time at which it may have ended.
     pub(crate) alive_until: HashMap<u64, Nanos>,
-    /// Jobs by the node whose final state tells of them, for each final state.
+    /// The jobs of each of [`Run::final_states`], by ID.
     final_jobs: Vec<HashMap<u64, JobStats>>,
 }
 
@@ -85,6 +94,8 @@ impl Partition {
         partition
     }
 
+    /// Creates a [`JobHistory`] for each put whose job ID is known, from its own reply or from a later reply with its
+    /// body.
     fn collect_jobs(&mut self, run: &Run) {
         let mut ids_by_key: HashMap<&str, JobId> = HashMap::new();
         for op in &run.ops {
@@ -117,7 +128,7 @@ impl Partition {
                 },
             };
             let job_index = self.jobs.len();
-            // The same id twice is for the check of ids; here the first one counts.
+            // The ID check reports a duplicate ID. Only the first put with that ID is kept here.
             if self.by_id.insert(id.0, job_index).is_some() {
                 continue;
             }
@@ -136,7 +147,7 @@ impl Partition {
                 ops: vec![index],
             });
         }
-        // Where an id was given twice the map names the later place.
+        // Rebuild the map, because a duplicate ID has overwritten the index of the first job.
         self.by_id = self
             .jobs
             .iter()
@@ -173,7 +184,7 @@ impl Partition {
         }
     }
 
-    /// The job with this key or id, as people would name it.
+    /// Formats the job's ID, body key and tube for a finding.
     pub(crate) fn describe_job(&self, run: &Run, job: usize) -> String {
         let job_history = &self.jobs[job];
         let key = match &run.ops[job_history.put].call {
@@ -189,7 +200,8 @@ impl Partition {
         )
     }
 
-    /// One job's steps: what concerns it, and what was left of it at the end.
+    /// Returns the steps for the search of one job: its operations, the kicks that may have affected it, and its final
+    /// states.
     pub(crate) fn job_steps(&self, run: &Run, job: usize) -> Vec<Step> {
         let job_history = &self.jobs[job];
         let mut steps: Vec<Step> = job_history
@@ -211,7 +223,8 @@ impl Partition {
         steps
     }
 
-    /// What each node held of it at the end.
+    /// Returns a `stats-job` step for each final state that covers the job. `job_index` is the job's index in the
+    /// model.
     fn final_steps(&self, run: &Run, job: usize, job_index: usize) -> Vec<Step> {
         let id = self.jobs[job].params.id;
         run.final_states
@@ -232,7 +245,8 @@ impl Partition {
             .collect()
     }
 
-    /// All steps of a tube; jobs are named by their place in `jobs`.
+    /// Returns the steps for the search of a tube, restricted to `jobs`. A step identifies a job by its position in
+    /// `jobs`.
     pub(crate) fn tube_steps(&self, run: &Run, tube: &TubeHistory, jobs: &[usize]) -> Vec<Step> {
         let job_indexes: HashMap<u64, usize> = jobs
             .iter()
@@ -242,7 +256,7 @@ impl Partition {
         let mut steps = Vec::new();
         for (job_index, job) in jobs.iter().enumerate() {
             let ops = self.jobs[*job].ops.iter();
-            // A peek at the tube is in its own list, too.
+            // Skip peeks at the tube here, because `tube.ops` contains them too.
             let job_ops = ops.filter(|op| !is_tube_peek(&run.ops[**op].call));
             steps.extend(job_ops.filter_map(|op| job_step(run, *op, job_index)));
         }
@@ -254,17 +268,19 @@ impl Partition {
     }
 }
 
-/// Whether a reserve may have held another job before it was answered: a node withholds what it was given while it does
-/// not hear the leader, the cluster takes it back, and the reserve is asked again. So it is at once if it had gone to
-/// another group, through a node that is lost.
+/// Whether a completed reserve may have held a job that its client never saw.
+///
+/// A node that loses contact with the leader withholds new reservations. The cluster revokes them, and the reserve is
+/// retried (design 7.9). That takes a fault and some time. If the reserve was forwarded to another group, the loss of
+/// the node that served it there can cause the same at once.
 fn may_have_been_revoked(run: &Run, op: &Operation) -> bool {
-    /// Shorter silence ends no delivery lease.
+    /// A loss of contact that is shorter than this does not end a delivery lease.
     const REVOCATION_DELAY_MIN: Nanos = SECOND / 2;
     let is_long = op.latest_effect().saturating_sub(op.invoked_at) >= REVOCATION_DELAY_MIN;
     (is_long || !run.is_group_local(op)) && !run.is_fault_free(op.invoked_at, op.latest_effect())
 }
 
-/// The job that an answer hands out or shows.
+/// Returns the job that a `RESERVED` or `FOUND` reply contains.
 fn returned_job(reply: &Reply) -> Option<JobId> {
     match reply {
         Reply::Reserved { job, .. } | Reply::Found { job, .. } => Some(*job),
@@ -279,7 +295,7 @@ fn is_tube_peek(call: &Call) -> bool {
     )
 }
 
-/// Whether a job is buried or delayed by it, so that a kick may concern it later.
+/// Whether the operation buries or delays its job, so that a later kick may affect it.
 fn makes_kickable(model_op: &ModelOp) -> bool {
     match model_op {
         ModelOp::Put { delay, .. } | ModelOp::Release { delay, .. } => *delay > 0,
@@ -288,7 +304,8 @@ fn makes_kickable(model_op: &ModelOp) -> bool {
     }
 }
 
-/// An operation that concerns one job, as a step.
+/// Converts an operation on one job into a step. Returns `None` if it constrains nothing, like a refused request or a
+/// read that may be stale.
 fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
     let op = &run.ops[index];
     let session = op.connection;
@@ -387,7 +404,8 @@ fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
     })
 }
 
-/// An operation that concerns a tube, as a step.
+/// Converts an operation on a whole tube into a step, or returns `None` if it constrains nothing. `index_of` maps a job
+/// ID to its index in the model.
 fn tube_step(run: &Run, index: usize, index_of: impl Fn(JobId) -> Option<usize>) -> Option<Step> {
     let op = &run.ops[index];
     let reads_are_linearizable = !run.header.local_reads;

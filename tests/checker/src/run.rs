@@ -1,3 +1,5 @@
+//! Assembles the records of a history into a [`Run`], and answers questions about its faults and sessions.
+
 use std::collections::{BTreeMap, HashMap};
 
 use trellis_types::{GroupId, Seconds};
@@ -9,29 +11,28 @@ use crate::history::{
 };
 use crate::stalls::{GroupStalls, LogStalls};
 
-/// The faults in which a node stops with `SIGTERM`.
+/// The numbers of the faults that stop a node with `SIGTERM`: a single drain and a rolling restart.
 const DRAIN_FAULTS: [u32; 2] = [8, 43];
 
-/// A whole history, its lines put together.
+/// A complete history, with each request joined to its outcome.
 #[derive(Debug)]
 pub struct Run {
-    /// What it is about.
     pub header: Header,
-    /// By the moment of their questions.
+    /// The operations in order of invocation.
     pub ops: Vec<Operation>,
-    /// By number.
+    /// The client connections by ID.
     pub connections: HashMap<u64, Connection>,
-    /// Times in which something was broken, or was recovering from it.
+    /// The intervals in which an injected fault was active or a node was down.
     faults: Vec<Fault>,
-    /// What became of the nodes' processes, by time.
+    /// Process starts, kills and disk failures with the node's name, in order of time.
     pub node_events: Vec<(Nanos, String, NodeEvent)>,
-    /// Where nodes stood, by time.
+    /// The status samples of all nodes, in order of time.
     pub samples: Vec<Sample>,
-    /// The last phase, if there was one.
+    /// The last phase of the run, if it was recorded.
     pub drain_phase: Option<DrainPhase>,
-    /// What nodes held at the end.
+    /// The jobs and tubes that nodes reported at the end of the run.
     pub final_states: Vec<FinalState>,
-    /// Faults that were seen to take effect.
+    /// The number of injected faults that verifiably took effect.
     pub faults_in_effect: u64,
     /// The events of the managed workload, by scenario.
     pub(crate) scenarios: BTreeMap<u32, Vec<(Nanos, Event)>>,
@@ -39,50 +40,45 @@ pub struct Run {
     stalls: BTreeMap<GroupId, LogStalls>,
 }
 
-/// A question and what became of it.
+/// A client request and its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Operation {
-    /// Its number.
+    /// The ID from the history, which is unique in the run.
     pub id: u64,
-    /// Its connection's number.
+    /// The ID of the connection that sent the request.
     pub connection: u64,
-    /// When it was asked.
     pub invoked_at: Nanos,
-    /// When it was answered or given up.
+    /// When the reply arrived or the client gave up. `Nanos::MAX` if the history ends first.
     pub completed_at: Nanos,
-    /// What was asked.
     pub call: Call,
-    /// What is known of it.
     pub outcome: Outcome,
 }
 
-/// What is known of an operation.
+/// What the client learned about its request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// It was answered.
     Replied(Reply),
-    /// It may have happened, may happen later, or never.
+    /// No reply arrived, for the given reason. The request may have taken effect, may do so later, or may never.
     Unknown(String),
 }
 
-/// A connection from beginning to end.
+/// A client connection, which corresponds to one session of the cluster.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    /// Whose.
+    /// The number of the workload client that opened the connection.
     pub client: u32,
-    /// To which node.
+    /// The name of the node that the client connected to.
     pub node: String,
-    /// Since when.
     pub opened_at: Nanos,
-    /// When and by whom it was closed.
+    /// When and by whom the connection was closed, if it was.
     pub closed: Option<(Nanos, ClosedBy)>,
-    /// Its session cannot have ended before this moment.
+    /// The connection's session cannot have ended before this time.
     pub alive_until: Nanos,
 }
 
-/// Where a node stood.
+/// A node's status at one time. See [`Record::Sample`].
 #[derive(Clone, Debug)]
-#[allow(missing_docs)] // as in the record
+#[allow(missing_docs)] // described by the record
 pub struct Sample {
     pub time: Nanos,
     pub node: String,
@@ -92,9 +88,10 @@ pub struct Sample {
     pub digest_index: Option<u64>,
 }
 
-/// The phase in which everything was to drain.
+/// The last phase of a run, in which the faults are over and all remaining jobs must be processed. See
+/// [`Record::Liveness`].
 #[derive(Clone, Debug)]
-#[allow(missing_docs)] // as in the record
+#[allow(missing_docs)] // described by the record
 pub struct DrainPhase {
     pub started_at: Nanos,
     pub ended_at: Nanos,
@@ -104,51 +101,41 @@ pub struct DrainPhase {
 
 #[derive(Clone, Debug)]
 struct Fault {
-    /// Its number in the list of faults; 0 for the downtime of a process.
+    /// The fault's number in the fault report, or 0 for the downtime of a node.
     number: u32,
     from: Nanos,
     to: Nanos,
-    /// Groups one of whose nodes it concerned.
+    /// The groups of the affected nodes.
     groups: Vec<GroupId>,
 }
 
-/// Lines that make no history.
+/// The records do not form a valid history.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HistoryError {
-    /// Nothing says what it is about.
     #[error("the first record is no header")]
     NoHeader,
-    /// Another format.
+    /// The header has a format version that this checker does not support.
     #[error("it has version {found}; this checker reads {VERSION}")]
-    Version {
-        /// Its version.
-        found: u32,
-    },
-    /// A second header.
+    Version { found: u32 },
     #[error("there are two headers")]
     TwoHeaders,
-    /// An answer to nothing.
+    /// The operation with this ID has an outcome but no earlier request.
     #[error("operation {0} ends without having begun")]
     NotInvoked(u64),
-    /// A number is used twice.
+    /// The operation with this ID has two requests or two outcomes.
     #[error("operation {0} begins or ends twice")]
     DuplicateOperation(u64),
-    /// A question on no connection.
+    /// An operation refers to a connection that has no earlier `Opened` record.
     #[error("operation {op} is on connection {connection}, which was never opened")]
-    NoConnection {
-        /// Which.
-        op: u64,
-        /// On which.
-        connection: u64,
-    },
-    /// A clock ran back.
+    NoConnection { op: u64, connection: u64 },
+    /// The outcome of the operation with this ID has an earlier timestamp than its request.
     #[error("operation {0} ends before it begins")]
     EndsBeforeStart(u64),
 }
 
 impl Operation {
-    /// The answer, if it tells what happened. `INTERNAL_ERROR` does not: what was handed over may
-    /// still be carried out.
+    /// Returns the reply, or `None` if the outcome is unknown. `INTERNAL_ERROR` counts as unknown, because the command
+    /// may still be applied.
     pub fn reply(&self) -> Option<&Reply> {
         match &self.outcome {
             Outcome::Replied(Reply::InternalError) | Outcome::Unknown(_) => None,
@@ -156,7 +143,7 @@ impl Operation {
         }
     }
 
-    /// The last moment at which it can have happened.
+    /// The latest time at which the operation can have taken effect. It is `Nanos::MAX` if the outcome is unknown.
     pub fn latest_effect(&self) -> Nanos {
         if self.reply().is_some() {
             self.completed_at
@@ -165,18 +152,14 @@ impl Operation {
         }
     }
 
-    /// Whether it was acknowledged: answered, and not with a refusal.
+    /// Whether the operation has a known outcome other than a refusal (see [`Reply::is_refusal`]).
     pub fn is_acknowledged(&self) -> bool {
         self.reply().is_some_and(|reply| !reply.is_refusal())
     }
 }
 
 impl Run {
-    /// Puts records together.
-    ///
-    /// # Errors
-    ///
-    /// [`BadHistory`] names the first record that does not fit.
+    /// Assembles a run. Fails at the first record that is inconsistent with the earlier ones.
     pub fn from_records(records: impl IntoIterator<Item = Record>) -> Result<Self, HistoryError> {
         let mut records = records.into_iter();
         let Some(Record::Header(header)) = records.next() else {
@@ -370,8 +353,10 @@ impl Run {
         Ok(())
     }
 
-    /// A session lives at least until the last command of it that went through the log. Without any
-    /// fault around it also lives until its client closes.
+    /// Sets [`Connection::alive_until`].
+    ///
+    /// A session lasts at least until the invocation of its last acknowledged command that went through the log. If its
+    /// whole lifetime was free of faults and the connection was not lost, it lasts until the client closes it.
     fn compute_session_lifetimes(&mut self) {
         for op in &self.ops {
             if op.is_acknowledged()
@@ -398,12 +383,12 @@ impl Run {
         self.header.bounds.lease_ms.saturating_mul(1_000_000)
     }
 
-    /// Whether nothing was broken in this time, nor could still be felt in it.
+    /// Whether no fault was active in this period, and the cluster had had time to recover from earlier ones.
     pub fn is_fault_free(&self, from: Nanos, to: Nanos) -> bool {
         is_fault_free(self.faults.iter(), self.node_lease(), from, to)
     }
 
-    /// The same for what was broken at nodes of one group; what was broken between groups is no fault of any.
+    /// Like [`Self::is_fault_free`], but considers only the faults that name a node of `group`.
     pub(crate) fn is_fault_free_in(&self, group: GroupId, from: Nanos, to: Nanos) -> bool {
         let group_faults = self.faults.iter();
         let group_faults = group_faults.filter(|fault| fault.groups.contains(&group));
@@ -426,8 +411,10 @@ impl Run {
         alive_until <= to && !self.is_fault_free(from, to)
     }
 
-    /// Whether `by` may take over a reservation of `holder` in this period. A live holder must have been suspended,
-    /// which takes a fault and does not affect the sessions of its own node.
+    /// Whether the session `taker` may take over a reservation of `holder` in this period (design 7.10).
+    ///
+    /// If the holder's session is still alive, its node must have been suspended. That takes a fault and, without
+    /// sharding, rules out a takeover by a session of the same node.
     pub(crate) fn may_take_over(&self, holder: u64, taker: u64, from: Nanos, to: Nanos) -> bool {
         let node_of = |session| {
             self.connections
@@ -439,15 +426,17 @@ impl Run {
             || (may_be_on_other_node && !is_fault_free(self.faults.iter(), 0, from, to))
     }
 
-    /// When the logs of these groups stood still.
+    /// Returns the log stalls of `groups`.
     pub(crate) fn stalls_of(&self, groups: &[GroupId]) -> GroupStalls<'_> {
         let stalls = groups.iter().filter_map(|group| self.stalls.get(group));
         GroupStalls(stalls.collect())
     }
 
-    /// Whether a `TIMED_OUT` to this reserve says that nothing was ready. A wait of a node that was
-    /// away ends beside a ready job; a poll never does, nor one who waits in several groups: he looks again. A draining
-    /// node hands out no jobs at all.
+    /// Whether a `TIMED_OUT` reply to this reserve proves that no job was ready.
+    ///
+    /// A blocked reserve on a suspended node is skipped, so it can time out although a job is ready. This cannot happen
+    /// to a poll (a timeout of zero), or to a reserve across groups, which polls again before it times out. During a
+    /// drain the reply proves nothing, because a draining node delivers no jobs.
     pub fn timeout_proves_empty(&self, op: &Operation) -> bool {
         if self.is_during_drain(op) {
             return false;
@@ -471,14 +460,14 @@ impl Run {
         self.had_fault(&DRAIN_FAULTS, op.invoked_at, op.completed_at)
     }
 
-    /// Whether only the group of the asked node had to do with it.
+    /// Whether `op` involved only the group of the node that received it.
     pub(crate) fn is_group_local(&self, op: &Operation) -> bool {
         if !self.groups.is_sharded() {
             return true;
         }
         let node_group = self.groups.group_of(self.client_and_node(op).1);
         let mut involved = match &op.call {
-            // Whatever it got, it has looked at all of them.
+            // A reserve involves the owners of all watched tubes, whichever job it got.
             Call::Reserve { tubes, .. } => {
                 let owners = tubes.iter().flat_map(|tube| self.groups.owners(tube));
                 owners.copied().collect()
@@ -489,7 +478,7 @@ impl Run {
         involved.all(|group| Some(group) == node_group)
     }
 
-    /// Client and node of an operation, for people.
+    /// Returns the number of the client that sent `op`, and the name of the node that received it.
     pub fn client_and_node(&self, op: &Operation) -> (u32, &str) {
         self.connections
             .get(&op.connection)
@@ -498,12 +487,11 @@ impl Run {
             })
     }
 
-    /// The moment of the first question: where people's times start.
+    /// The time of the first request. Findings show times relative to it.
     pub fn start_time(&self) -> Nanos {
         self.ops.first().map_or(0, |op| op.invoked_at)
     }
 
-    /// Operations that were acknowledged.
     pub fn acknowledged_count(&self) -> u64 {
         self.ops.iter().filter(|op| op.is_acknowledged()).count() as u64
     }
@@ -515,7 +503,7 @@ fn is_fault_free<'a>(
     from: Nanos,
     to: Nanos,
 ) -> bool {
-    // After a fault a lease must run out and a leader be found.
+    // After a fault ends, the node lease may still have to expire, and a leader may have to be elected.
     let recovery_time = lease.saturating_add(5 * SECOND);
     faults.all(|fault| fault.to.saturating_add(recovery_time) < from || fault.from > to)
 }

@@ -1,9 +1,14 @@
-//! The search of Wing and Gong, with Lowe's memory of configurations: is there an order?
+//! The linearizability search of Wing and Gong, with Lowe's cache of visited configurations.
 //!
-//! Operations are tried in the order of their questions. One may come next if no other that is
-//! still to be placed was answered before it was asked. A configuration (which are placed, and the
-//! state they lead to) that was tried once is not tried again. Operations without an answer are
-//! tried only where one with an answer needs them: they may be left out.
+//! The search is depth-first. It *places* one step after another into a sequential order, applies each to the model,
+//! and backtracks when no step fits. A step may be placed next if no other pending step returned before it was invoked.
+//! Candidates are tried in order of invocation, each with every outcome that the model allows.
+//!
+//! A *configuration* is the set of placed steps together with the model's state. Each is explored only once, and is
+//! identified by a 128-bit hash.
+//!
+//! A step with an unknown outcome is *optional*: the order may omit it. Unless it is marked [`Step::try_first`], it is
+//! tried only after the completed candidates, and only if it can affect them.
 
 use std::collections::HashSet;
 
@@ -12,47 +17,49 @@ use crate::{
     model::{ModelOp, TimeWindow, Tube, Undo},
 };
 
-/// An operation as the search sees it.
+/// An operation, reduced to its time interval and its effect on the model.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
-    /// Which operation of the run, or none of them (what was left at the end).
+    /// The index in `Run::ops`, or `None` for a step that stands for a node's final state.
     pub(crate) op: Option<usize>,
     pub(crate) from: Nanos,
-    /// `Nanos::MAX` if it may be left out.
+    /// The time of the reply, or `Nanos::MAX` for an optional step.
     pub(crate) to: Nanos,
     pub(crate) model_op: ModelOp,
-    /// That it has no answer and must have happened all the same: placed as soon as it can be.
+    /// Marks an optional step that probably took effect. The search tries to place it as early as possible.
     pub(crate) try_first: bool,
 }
 
-/// What the search found.
 #[derive(Debug)]
 pub(crate) enum SearchResult {
-    /// There is an order: this one.
+    /// A valid order, as indexes into the steps.
     Order(Vec<usize>),
-    /// There is none.
+    /// The search ended without finding a valid order.
     NoOrder(DeadEnd),
-    /// It gave up.
+    /// The search used up its budget, so the result is unknown.
     OutOfBudget,
 }
 
-/// How far it came.
+/// The deepest point that a failed search reached.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeadEnd {
-    /// The step that fits nowhere.
+    /// The step that had to be placed before the search could advance in time.
     pub(crate) step: usize,
-    /// The jobs that stand against it.
+    /// The jobs of the candidate steps at that point, and the jobs that conflicted with them.
     pub(crate) suspects: Vec<usize>,
 }
 
-/// Calls and returns of the steps still to be placed, by time, as a linked list.
+/// A doubly linked list of the calls and returns of the steps that are not placed yet, in order of time. It omits
+/// optional steps.
 struct PendingSteps {
     next: Vec<usize>,
     prev: Vec<usize>,
-    /// The entry of each step's call and return.
+    /// The position in `entries` of each step's call. `return_entry` has that of its return.
     call_entry: Vec<usize>,
     return_entry: Vec<usize>,
+    /// Each entry holds a step's index and whether it is the return. The entry at [`HEAD`] is a sentinel.
     entries: Vec<(usize, bool)>,
+    /// The number of steps in the list.
     len: usize,
 }
 
@@ -63,7 +70,7 @@ impl PendingSteps {
         let mut times = Vec::new();
         for (index, step) in steps.iter().enumerate() {
             if step.to != Nanos::MAX {
-                // A call stands before a return of the same moment: they may have overlapped.
+                // A call sorts before a return with the same timestamp, because the two operations may have overlapped.
                 times.push((step.from, false, index));
                 times.push((step.to, true, index));
             }
@@ -93,6 +100,7 @@ impl PendingSteps {
         self.entries.get(index).copied()
     }
 
+    /// Unlinks the call and the return of `step`.
     fn lift(&mut self, step: usize) {
         for index in [self.call_entry[step], self.return_entry[step]] {
             let (prev, next) = (self.prev[index], self.next[index]);
@@ -104,6 +112,7 @@ impl PendingSteps {
         self.len -= 1;
     }
 
+    /// Reverses the latest [`Self::lift`], which must have been of `step`.
     fn unlift(&mut self, step: usize) {
         for index in [self.return_entry[step], self.call_entry[step]] {
             let (prev, next) = (self.prev[index], self.next[index]);
@@ -115,7 +124,8 @@ impl PendingSteps {
         self.len += 1;
     }
 
-    /// The first step that must be placed before time goes on.
+    /// Returns the pending step with the earliest return. It must be placed before any step that was invoked later than
+    /// that.
     fn first_to_return(&self) -> Option<usize> {
         let mut index = self.next[HEAD];
         loop {
@@ -127,36 +137,42 @@ impl PendingSteps {
     }
 }
 
-/// Where the search stands before one more step is placed.
+/// One level of the depth-first search: the candidates for the next position, and how many have been tried.
 struct Frame {
+    /// The latest invocation among the placed steps that are not optional. The next step cannot take effect before it.
     earliest: Nanos,
+    /// The return time of `due_step`. The next step cannot take effect after it.
     latest: Nanos,
+    /// The pending step with the earliest return.
     due_step: usize,
-    /// Steps without an answer that are tried first.
+    /// The optional steps to try before all other candidates.
     try_first: Vec<usize>,
     try_first_index: usize,
-    /// The entry whose options are being tried.
+    /// The entry of [`PendingSteps`] whose step is being tried.
     cursor: usize,
+    /// The next outcome to try for the current candidate.
     outcome_index: usize,
-    /// Steps without an answer to be tried here; set when the others are exhausted.
+    /// The optional steps to try last. It is computed once the other candidates are exhausted.
     optional: Option<Vec<usize>>,
     optional_index: usize,
+    /// The jobs of the completed candidates, and the jobs that conflicted with them. They select the optional steps.
     relevant_jobs: Vec<usize>,
-    /// Jobs that stand against what must be placed next, as far as that is known.
+    /// The jobs known to prevent `due_step`, or a deeper step, from being placed. Backjumping uses them.
     conflicts: Option<Vec<usize>>,
-    /// Whether any job of the tube can matter.
+    /// Whether the result of a candidate can depend on any job of the tube.
     all_jobs_relevant: bool,
-    /// Whether a job was to be buried: then it matters which others lie there already.
+    /// Whether a candidate is a bury. Optional buries of other jobs then matter too, because they determine the order
+    /// of buried jobs.
     has_bury: bool,
 }
 
-/// A step that was placed, and how to take it back.
+/// A step on the search stack, with what is needed to undo it.
 struct PlacedStep {
     step: usize,
     undo_timers: Undo,
     undo_step: Undo,
     previous_set_hash: u128,
-    /// The jobs that it changed or looked at.
+    /// The jobs that the step names or changed.
     jobs: Vec<usize>,
     frame: Frame,
 }
@@ -166,25 +182,26 @@ struct Search<'s, 't> {
     steps: &'s [Step],
     pending: PendingSteps,
     is_placed: Vec<bool>,
-    /// Steps without an answer, by the job that they concern; the last list is of those that
-    /// concern the whole tube.
+    /// The optional steps, by job. The last list holds those that name no job.
     optional: Vec<Vec<usize>>,
-    /// Those of them that must have happened.
+    /// The optional steps that are marked [`Step::try_first`].
     try_first: Vec<usize>,
+    /// The hashes of the configurations reached so far.
     visited: HashSet<u128>,
+    /// The hash of the set of placed steps.
     set_hash: u128,
     budget: u64,
     backjump: bool,
 }
 
-/// Whether a step has to do with one of these jobs.
 fn involves(placed: &PlacedStep, jobs: &[usize]) -> bool {
     placed.jobs.iter().any(|job| jobs.contains(job))
 }
 
-/// Looks for an order. `budget` bounds the configurations that it looks at. With `leaps` it goes back
-/// to what concerns the jobs in question, at once: most orders are found sooner, but that it finds
-/// none says nothing.
+/// Searches for a valid order of `steps`. `budget` limits the number of attempts to place a step.
+///
+/// With `backjump`, a dead end backtracks directly to the latest step that involves a conflicting job. That finds most
+/// orders sooner but can miss one, so [`SearchResult::NoOrder`] then proves nothing.
 pub(crate) fn search(
     tube: &mut Tube<'_>,
     job_count: usize,
@@ -267,7 +284,8 @@ impl Search<'_, '_> {
             let conflicts = frame.conflicts.take().filter(|_| self.backjump);
             let mut last = placed.pop();
             if let Some(conflicts) = &conflicts {
-                // What has nothing to do with these jobs cannot help.
+                // Backjump over the steps that involve none of the conflicting jobs, since reordering them is unlikely
+                // to help.
                 while let Some(unrelated) = last.take_if(|last| !involves(last, conflicts)) {
                     self.undo(unrelated);
                     last = placed.pop();
@@ -302,7 +320,7 @@ impl Search<'_, '_> {
         last.frame
     }
 
-    /// `None` if nothing is left to be placed.
+    /// Returns `None` if only optional steps remain, which means that the order is complete.
     fn new_frame(&self, earliest: Nanos) -> Option<Frame> {
         let due_step = self.pending.first_to_return()?;
         Some(Frame {
@@ -329,7 +347,8 @@ impl Search<'_, '_> {
         })
     }
 
-    /// Places the next step that leads to something new.
+    /// Applies the frame's next candidate that leads to an unvisited configuration. Returns its index, the undo records
+    /// of the timers and of the step, and the jobs involved.
     fn advance(&mut self, frame: &mut Frame) -> Option<(usize, Undo, Undo, Vec<usize>)> {
         loop {
             let preferred = frame.try_first.get(frame.try_first_index).copied();
@@ -359,7 +378,8 @@ impl Search<'_, '_> {
         }
     }
 
-    /// The next untried option of one step.
+    /// Applies expired timers, and then the next outcome of `step` that leads to an unvisited configuration. If there
+    /// is none, it leaves the model unchanged.
     fn place(&mut self, step: usize, frame: &mut Frame) -> Option<(Undo, Undo, Vec<usize>)> {
         self.budget = self.budget.saturating_sub(1);
         let Step {
@@ -367,7 +387,8 @@ impl Search<'_, '_> {
         } = &self.steps[step];
         let now = frame.earliest.max(*from);
         let window = TimeWindow {
-            // What has no answer is placed where it is needed; it may have happened long before.
+            // An optional step is placed where a later step needs it, but it may have taken effect at any time since
+            // its invocation.
             from: if *to == Nanos::MAX { *from } else { now },
             to: frame.latest,
             op_interval: (*from, *to),
@@ -409,7 +430,7 @@ impl Search<'_, '_> {
         None
     }
 
-    /// Steps without an answer that can matter here.
+    /// Returns the optional steps that are not placed yet, were invoked in time, and can affect the frame's candidates.
     fn relevant_optional_steps(&self, frame: &mut Frame) -> Vec<usize> {
         frame.relevant_jobs.sort_unstable();
         frame.relevant_jobs.dedup();
@@ -446,9 +467,9 @@ impl Search<'_, '_> {
     }
 }
 
-/// Marks a step in the hash of a set of steps.
+/// Returns the hash of one step. The hash of a set of steps is the XOR of these.
 fn step_hash(step: usize) -> u128 {
-    // Two rounds of splitmix64.
+    // Each 64-bit half is splitmix64 with a different salt.
     let round = |salt: u64| {
         let mut word = (step as u64)
             .wrapping_add(salt)

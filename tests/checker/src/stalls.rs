@@ -1,3 +1,13 @@
+//! Estimates when a group's log was stalled, so that the checker can excuse timers that fired late.
+//!
+//! A timer fires only when an entry with a later timestamp is committed. While a group cannot commit, a due timer
+//! therefore stays pending, however long that takes.
+//!
+//! An acknowledged write that was invoked at or after a deadline proves that cluster time had passed the deadline when
+//! its reply arrived. Between the deadline and the first such reply, the log counts as stalled whenever a client was
+//! waiting for a write or was reconnecting. An idle cluster is thus not stalled, and neither is one that still serves
+//! some clients. Reads prove nothing, because a leader may serve them before its log advances again.
+
 use std::collections::HashMap;
 
 use trellis_types::GroupId;
@@ -8,19 +18,13 @@ use crate::{
     history::{Call, ClosedBy, Nanos},
 };
 
-/// Time in which nothing came through a group's log although somebody wanted it: what falls due then is
-/// seen undone for as long as nobody can commit that its moment has come, however long that is.
-///
-/// An operation that was acknowledged shows that the cluster's time had come to the moment of its
-/// question before its answer was heard. An idle cluster does not stand still, nor does one of which a
-/// part goes on; and only what was carried out counts: a leader may answer reads again before its log
-/// has moved.
+/// The evidence of stalls in one group's log.
 #[derive(Debug, Default)]
 pub(crate) struct LogStalls {
-    /// Moments of questions, ascending, and when the first was answered that was asked then or later.
+    /// One pair per acknowledged write, in order of invocation: its invocation time, and the earliest reply to it or to
+    /// a later write.
     commits: Vec<(Nanos, Nanos)>,
-    /// Times in which somebody waited for an answer, or had lost a connection and not yet asked again,
-    /// ascending and apart.
+    /// The intervals in which some client was waiting for a write or was reconnecting. They are sorted and disjoint.
     waits: Vec<WaitInterval>,
 }
 
@@ -28,12 +32,12 @@ pub(crate) struct LogStalls {
 struct WaitInterval {
     from: Nanos,
     to: Nanos,
-    /// How long all those before are together.
+    /// The total length of all earlier intervals.
     total_before: Nanos,
 }
 
 impl LogStalls {
-    /// `ops` by the moment of their questions.
+    /// `ops` must be in order of invocation.
     pub(crate) fn new(
         ops: &[Operation],
         connections: &HashMap<u64, Connection>,
@@ -50,7 +54,7 @@ impl LogStalls {
             earliest_reply = earliest_reply.min(*completed_at);
             *completed_at = earliest_reply;
         }
-        // A reserve may wait for a job, and what the history leaves open for anything.
+        // Exclude reserves, which may be waiting for a job, and operations that were still open when the history ended.
         let mut intervals: Vec<_> = logged()
             .filter(|op| !matches!(op.call, Call::Reserve { .. }) && op.completed_at < Nanos::MAX)
             .filter(|op| groups.involved(op).contains(&group))
@@ -76,7 +80,7 @@ impl LogStalls {
         Self { commits, waits }
     }
 
-    /// `due`, and as much later as the log stood still from then on.
+    /// Returns the deadline `due`, postponed by the time for which the log was stalled after it.
     pub(crate) fn postpone(&self, due: Nanos) -> Nanos {
         let next = self.commits.partition_point(|(from, _)| *from < due);
         let until = self
@@ -86,7 +90,7 @@ impl LogStalls {
         due.saturating_add(self.waited_before(until) - self.waited_before(due))
     }
 
-    /// For how long until `moment` somebody was waiting.
+    /// Returns the total time before `time` during which some client was waiting.
     fn waited_before(&self, time: Nanos) -> Nanos {
         let next = self.waits.partition_point(|wait| wait.from < time);
         let last = next.checked_sub(1).and_then(|index| self.waits.get(index));
@@ -96,20 +100,20 @@ impl LogStalls {
     }
 }
 
-/// When the logs of several groups stood still, where any of them may have held something up.
+/// The stalls of several groups, any of which may have delayed a timer.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupStalls<'a>(pub(crate) Vec<&'a LogStalls>);
 
 impl GroupStalls<'_> {
-    /// As [`Standstill::put_off`], by whoever stood still longest.
+    /// Returns the latest result of [`LogStalls::postpone`] among the groups.
     pub(crate) fn postpone(&self, due: Nanos) -> Nanos {
         let deadlines = self.0.iter().map(|stalls| stalls.postpone(due));
         deadlines.max().unwrap_or(due)
     }
 }
 
-/// From when to when clients had lost a connection and not yet asked on the next: nobody listens, or
-/// nobody answers what comes before the first question.
+/// Returns the intervals from the loss of a connection to that client's next request. In such an interval, the client
+/// may have found no node that accepts connections or completes their setup.
 fn reconnect_intervals(
     ops: &[Operation],
     connections: &HashMap<u64, Connection>,

@@ -1,3 +1,5 @@
+//! The checker's entry point, [`check`], and the types of its result.
+
 use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
@@ -10,81 +12,76 @@ use crate::{
     partition::Partition,
 };
 
-/// Findings that are told; a broken queue breaks everything.
+/// The maximum number of findings in a verdict. One bug often causes many violations.
 const FINDINGS_MAX: usize = 20;
 
-/// A broken invariant and what shows it.
+/// A violation of an invariant, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// What was promised.
     pub invariant: Invariant,
-    /// When it shows, on the run's clock.
+    /// When the violation became visible, on the recorder's clock.
     pub at: Nanos,
-    /// What happened instead.
+    /// A description of the violation.
     pub words: String,
-    /// The smallest part of the history that was found to show it.
+    /// An excerpt of the history that shows the violation, as formatted lines. It may be empty.
     pub slice: Vec<String>,
 }
 
-/// What was looked at, and how closely.
+/// How much of a history the checker examined, and by which method.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
-    /// Questions.
+    /// The number of beanstalkd requests.
     pub operations: u64,
-    /// Answered, and not with a refusal.
+    /// The number of operations with a known outcome other than a refusal.
     pub acknowledged: u64,
-    /// Without an answer that tells what happened.
+    /// The number of operations with an unknown outcome.
     pub unknown: u64,
-    /// Faults that were seen to take effect.
+    /// The number of injected faults that verifiably took effect.
     pub faults: u64,
-    /// Nodes whose final state is known.
+    /// The number of final states that nodes reported.
     pub finals: u64,
-    /// Jobs whose whole life was searched exhaustively.
+    /// The number of jobs whose linearizability search finished.
     pub jobs_searched: u64,
-    /// Jobs whose search ran out of its budget.
+    /// The number of jobs whose search ran out of budget.
     pub jobs_unfinished: u64,
-    /// Tubes, with their operations, whose order was searched exhaustively.
+    /// The tubes whose linearizability search finished, each with its number of steps.
     pub tubes_searched: BTreeMap<String, u64>,
-    /// Tubes, with their operations, whose search ran out of its budget: for these only the
-    /// necessary conditions are known to hold.
+    /// The tubes whose search ran out of budget, each with its number of steps. Only the per-job searches and the
+    /// necessary conditions cover them.
     pub tubes_unfinished: BTreeMap<String, u64>,
-    /// What each necessary condition was held against, in numbers.
+    /// Statistics of the necessary conditions by label, such as the number of bodies compared.
     pub conditions: BTreeMap<String, u64>,
-    /// What the managed workload did and what was checked of it, in numbers.
+    /// Statistics of the managed workload and its checks, by label.
     #[serde(default)]
     pub managed: BTreeMap<String, u64>,
 }
 
-/// What the checker says of a history.
+/// The result of checking a history: passed, failed (it has findings) or inconclusive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// Why the run proves nothing, if it does not.
+    /// The requirements that the run did not meet, such as a minimum number of faults. Without findings, they make it
+    /// inconclusive.
     pub rejected: Vec<String>,
-    /// What was broken, the first first.
+    /// The earliest violations, in order of time.
     pub findings: Vec<Finding>,
-    /// Findings beyond those that are told.
+    /// The number of further findings that were omitted.
     pub more: u64,
-    /// What was looked at.
     pub coverage: Coverage,
 }
 
 impl Verdict {
-    /// Whether the run proves something, and nothing was broken in it.
+    /// Whether the run met its requirements and violated no invariant.
     pub fn passed(&self) -> bool {
         self.rejected.is_empty() && self.findings.is_empty()
     }
 
-    /// The first broken invariant.
+    /// Returns the invariant of the earliest finding.
     pub fn first_violated(&self) -> Option<Invariant> {
         self.findings.first().map(|finding| finding.invariant)
     }
 }
 
-/// Decides a history.
-///
-/// # Errors
-///
-/// [`BadHistory`] if the records make no history.
+/// Checks a history against the invariants. Fails if the records do not form a valid history.
 pub fn check(records: impl IntoIterator<Item = Record>) -> Result<Verdict, HistoryError> {
     let run = Run::from_records(records)?;
     Ok(check_run(&run))
@@ -100,7 +97,8 @@ fn check_run(run: &Run) -> Verdict {
         finals: run.final_states.len() as u64,
         ..Coverage::default()
     };
-    // Jobs first: of findings of one moment theirs says most.
+    // The per-job findings come first because they are the most specific. The stable sort keeps them ahead of others
+    // with the same time.
     let mut job_results = linearizability::check_jobs(run, &partition, &mut coverage);
     let mut findings = std::mem::take(&mut job_results.findings);
     findings.extend(checks::check_conditions(
@@ -109,7 +107,8 @@ fn check_run(run: &Run) -> Verdict {
         &job_results.failed_tubes,
         &mut coverage,
     ));
-    // A tube with a broken job has no order for that reason alone.
+    // The tube search runs only if nothing has failed, because an invalid job would make its tube fail for the same
+    // reason.
     let passed = findings.is_empty();
     if passed {
         findings.extend(linearizability::check_tubes(
@@ -130,7 +129,7 @@ fn check_run(run: &Run) -> Verdict {
     }
 }
 
-/// A run that did nothing proves nothing.
+/// Returns the requirements that the run did not meet. A run in which too little happened proves nothing.
 fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
     let requirements = run.header.demands;
     let mut reasons = Vec::new();
@@ -242,7 +241,7 @@ impl fmt::Display for Verdict {
 }
 
 impl Finding {
-    /// With the moment put before the words.
+    /// Creates a finding whose description starts with the formatted time.
     pub(crate) fn new(
         run: &Run,
         invariant: Invariant,

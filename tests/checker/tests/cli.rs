@@ -1,4 +1,4 @@
-//! `trellis-check` as a shell sees it.
+//! Tests the exit codes and output of the `trellis-check` binary.
 
 use std::{
     fs,

@@ -33,7 +33,8 @@ enum Event {
     FrozenFollower,
 }
 
-/// Runs all applications through an event, prints what they noticed, and checks it.
+/// Runs all applications through `event`, prints their counts, and asserts that no job is lost or stuck. Repeated and
+/// failed jobs are allowed only where the event explains them.
 fn check(event: Event, workers: usize, job_seconds: u64) {
     let mut nodes = Nodes::start(3);
     let balancer = Balancer::start(&nodes);
@@ -48,7 +49,7 @@ fn check(event: Event, workers: usize, job_seconds: u64) {
                 assert!(nodes.stop(node).success(), "{}", nodes.log(node));
                 nodes.start_node(node);
                 nodes.wait_until_ready();
-                // Gives the restarted node its share of the workers.
+                // The pause lets some workers connect to the restarted node.
                 programs.wait_for_runs(1);
             }
             Report::default()

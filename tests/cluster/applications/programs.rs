@@ -20,7 +20,7 @@ use trellis_tests::wait_for;
 
 use super::report::{Counts, Report};
 
-/// The share of their time, in percent, for which the workers are busy.
+/// The percentage of their time for which the workers are busy.
 const LOAD_PERCENT: u64 = 60;
 
 /// Workers and their producers. Each application has its own tube.
@@ -134,7 +134,7 @@ impl Programs {
         fs::read_to_string(self.directory.path().join("errors")).unwrap_or_default()
     }
 
-    /// Waits until each application has started this many more jobs.
+    /// Waits until each application has started `count` more jobs.
     pub(super) fn wait_for_runs(&self, count: usize) {
         for (name, before) in self.report().0 {
             wait_for(&format!("jobs of {name}"), || {

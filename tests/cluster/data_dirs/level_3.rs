@@ -27,7 +27,7 @@ impl ReleaseFixture {
         self.sqs_with(&["--fail-with-body"], action, request)
     }
 
-    /// Attributes, tags and move tasks are what the release itself reported.
+    /// Asserts that attributes, tags and move tasks equal those that were recorded from the old release.
     fn assert_sqs_intact(&self) {
         let recorded: Vec<Value> =
             serde_json::from_str(&self.file("level-3/sqs.json")).expect("JSON");
@@ -39,7 +39,7 @@ impl ReleaseFixture {
         }
     }
 
-    /// The access key, message attributes and the order of a message group still take effect.
+    /// Asserts that the access key, message attributes and the order of a message group still take effect.
     fn assert_sqs_usable(&self) {
         let receive = |queue| json!({ "QueueUrl": url(queue), "MaxNumberOfMessages": 10, "MessageAttributeNames": ["All"] });
         let key = self.file("level-3/access-key");

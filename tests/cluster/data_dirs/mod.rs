@@ -1,4 +1,5 @@
-//! The data directories and backups of the releases with managed queues. `folders/write-managed.sh` describes their contents.
+//! Opens the data directories and backups of earlier releases that have managed queues. `folders/write-managed.sh`
+//! describes their contents.
 
 mod level_3;
 
@@ -37,16 +38,17 @@ const VOLATILE: [&str; 14] = [
     "examined",
 ];
 
-/// A current node on the files that a release wrote.
+/// One node of the current build, and an unpacked archive of files that an earlier release wrote.
 struct ReleaseFixture {
     nodes: Nodes,
     directory: PathBuf,
+    /// The node's API address.
     address: SocketAddr,
     api: User<'static>,
 }
 
 impl ReleaseFixture {
-    /// The node is not started yet.
+    /// Unpacks the release's archive. The node is not started yet.
     fn unpack(release: Release) -> Self {
         let mut nodes = Nodes::prepare(1, &trellis_binary().expect("the binary was built"));
         let directory = nodes.data_dir(0).parent().expect("a parent").to_owned();
@@ -56,7 +58,8 @@ impl ReleaseFixture {
             ("TRELLIS_API_LISTEN", &*api.to_string()),
             ("TRELLIS_PUSH_ALLOW", "127.0.0.0/8"),
             ("TRELLIS_API_AUTH", "remote"),
-            // Delays are still running, however old the archive is.
+            // Limit how far cluster time advances at startup, so that delays have not expired, however old the archive
+            // is.
             ("TRELLIS_DOWNTIME_MAX_HOURS", "1"),
         ];
         nodes.launch(0).variables = variables
@@ -70,7 +73,7 @@ impl ReleaseFixture {
         }
     }
 
-    /// Returns the command's standard error.
+    /// Runs `trellis` in the archive's directory, asserts that it succeeds, and returns its standard error.
     fn run(&self, line: &str) -> String {
         let launch = &self.nodes.nodes[0].launch;
         let output = clean_command(&launch.binary)
@@ -100,7 +103,7 @@ impl ReleaseFixture {
         pulled["messages"].as_array().expect("messages").clone()
     }
 
-    /// Repeats the requests that are recorded in a file, and returns their number.
+    /// Repeats the requests that are recorded in `file` and compares the responses. Returns the number of requests.
     fn assert_responses(&self, file: &str) -> usize {
         let expected: Map<String, Value> = serde_json::from_str(&self.file(file)).expect("JSON");
         for (path, response) in &expected {
@@ -109,7 +112,7 @@ impl ReleaseFixture {
         expected.len()
     }
 
-    /// Finishes the upgrade, and restarts the node after a crash.
+    /// Finishes the upgrade, then kills and restarts the node. The data must be intact before and after the restart.
     fn finish_upgrade(&mut self) {
         let admin = self.nodes.admin_address(0);
         self.run(&format!("upgrade finish --addr {admin}"));
@@ -120,7 +123,7 @@ impl ReleaseFixture {
         self.assert_intact();
     }
 
-    /// Starts the node from the backup. The deliveries that were in flight must cost no attempt.
+    /// Starts the node from the backup. Deliveries that were in flight during the backup must not count as failures.
     fn restore(&mut self) {
         fs::remove_dir_all(self.nodes.data_dir(0)).expect("the directory");
         self.run("backup verify backup.trellis");
@@ -139,7 +142,7 @@ impl ReleaseFixture {
         assert_includes(&json!(self.pull("last")), &without_failures, "last");
     }
 
-    /// The API shows what the release itself showed.
+    /// Asserts that the API returns the responses that were recorded from the old release.
     fn assert_intact(&self) {
         assert!(self.assert_responses("expected.json") > 30);
         for paused in ["/queues/plain", "/queues/hook"] {
@@ -204,11 +207,11 @@ impl ReleaseFixture {
     }
 }
 
-/// Equal, except for volatile fields and fields that were added since.
+/// Asserts that `found` equals `expected`, ignoring volatile fields and fields that only `found` has.
 fn assert_includes(found: &Value, expected: &Value, location: &str) {
     match (found, expected) {
         (Value::Object(_), Value::Object(fields)) => {
-            // The status of a queue follows the age of its backlog.
+            // Skip a queue's status, which depends on the age of its backlog.
             let is_stable = |(name, value): &(&String, &Value)| {
                 !VOLATILE.contains(&name.as_str()) && value.get("needs_attention").is_none()
             };
@@ -272,7 +275,7 @@ fn an_unfinished_deletion_at_level_2_leaves_the_queue_open() {
     fixture.nodes.start_all();
     let client = fixture.api;
     client.expect_ok("PUT", "/queues/q", json!({}));
-    // Two requests don't get through with it.
+    // A request deletes at most 10,000 messages, so two requests cannot empty this queue.
     let batch: Vec<_> = (0..100).map(|_| json!({"body": 1})).collect();
     for _ in 0..207 {
         client.expect_ok("POST", "/queues/q/messages", json!({ "messages": batch }));
@@ -292,7 +295,7 @@ fn an_unfinished_deletion_at_level_2_leaves_the_queue_open() {
     });
     drop(abandoned);
 
-    // The same again, perhaps while the first one is still at work.
+    // Repeat the request, possibly while the first one is still running.
     let (status, error) = client.request("DELETE", &path, &Value::Null);
     assert_eq!((status, &error["code"]), (409, &json!("not_empty")));
     wait_for("an open queue", || {

@@ -1,3 +1,5 @@
+//! Imports the binlog of a stopped beanstalkd with `trellis import --binlog`.
+
 use std::{
     fs,
     sync::atomic::{AtomicU32, Ordering},
@@ -33,7 +35,7 @@ fn a_binlog_is_imported_without_being_modified() {
     assert_same(&before, &read_inventory(old.address()));
 }
 
-/// What was acknowledged before the kill is there; one more may be, whose answer was on its way.
+/// Every job that was acknowledged before the kill must be imported. There may be one more, whose reply was lost.
 #[test]
 fn the_binlog_of_a_beanstalkd_killed_while_writing_is_imported_without_loss() {
     let mut old = beanstalkd(&["-b", "-s", "50000"]);

@@ -1,3 +1,5 @@
+//! Kills the importer and both servers repeatedly during a live import, while clients use both servers.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
@@ -20,23 +22,24 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{beanstalkd, from_to_args, import_command, join_args, node, run_import};
 
-/// What an import may have on its way: as many jobs may be done twice after each death.
+/// The number of jobs that an import may have in flight. Each crash may duplicate that many.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// What clients were told.
+/// The results that the clients observed. Jobs are identified by their bodies.
 #[derive(Default)]
 struct Ledger {
-    /// Acknowledged puts: body, and the id that the old server gave; `None` for those of the new one.
+    /// The acknowledged puts, each with the ID that the old server assigned, or `None` if it went to the new server.
     puts: BTreeMap<String, Option<JobId>>,
-    /// How often a worker's `delete` of it was acknowledged.
+    /// The number of acknowledged deletes of each job.
     deletes: BTreeMap<String, u32>,
-    /// Those with a `delete` that had no answer.
+    /// The jobs with a `delete` whose outcome is unknown.
     uncertain_deletes: BTreeSet<String>,
 }
 
-/// Clients at work on both servers, until they are told to stop.
+/// The state that the producer and worker threads share.
 struct Clients {
     ledger: Mutex<Ledger>,
+    /// Whether the producers use the new server.
     has_switched: AtomicBool,
     stop_producers: AtomicBool,
     stop_workers: AtomicBool,
@@ -47,7 +50,7 @@ impl Clients {
         update(&mut self.ledger.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Puts one job a millisecond, first into the old server, then into the new one.
+    /// Puts up to one job per millisecond: into the old server until `has_switched` is set, and then into the new one.
     fn produce(&self, name: &str, old: SocketAddr, new: SocketAddr) {
         let (mut client, mut was_new) = (None, false);
         for number in 0.. {
@@ -72,7 +75,7 @@ impl Clients {
         }
     }
 
-    /// Does jobs at one server.
+    /// Reserves and deletes jobs on one server until `stop_workers` is set.
     fn work(&self, address: SocketAddr, pause: Duration) {
         let mut client = None;
         while !self.stop_workers.load(SeqCst) {
@@ -105,7 +108,7 @@ impl Clients {
     }
 }
 
-/// Jobs that wait in the old server when the move begins; some are delayed, some buried.
+/// Puts the jobs that the old server has when the import starts. A quarter are delayed, and a quarter are buried.
 fn put_initial_jobs(address: SocketAddr, ledger: &mut Ledger, jobs: u32) {
     let mut client = Client::connect(address).expect("the server is listening");
     for number in 0..jobs {
@@ -113,7 +116,7 @@ fn put_initial_jobs(address: SocketAddr, ledger: &mut Ledger, jobs: u32) {
         let put = Request::Put {
             priority: Priority(number % 3),
             delay: Seconds(if number % 4 == 1 { 1 + number % 20 } else { 0 }),
-            // Some run out while an import has them.
+            // Short enough to expire sometimes while the import has the job reserved.
             ttr: Seconds(1 + number % 3),
             body: Bytes::from(body.clone()),
         };
@@ -133,7 +136,7 @@ fn put_initial_jobs(address: SocketAddr, ledger: &mut Ledger, jobs: u32) {
     }
 }
 
-/// Whether a server has no jobs; buried ones are kicked.
+/// Kicks buried or delayed jobs, so that workers can finish them. Returns an error if the server still has jobs.
 fn check_empty(address: SocketAddr) -> Result<(), String> {
     let kick = Client::connect(address)
         .and_then(|mut client| client.request(&Request::Kick { bound: 10_000 }));
@@ -150,8 +153,7 @@ fn check_empty(address: SocketAddr) -> Result<(), String> {
     }
 }
 
-/// A queue moves over while clients work on both servers, and the import and both servers are killed again and again.
-/// Every acknowledged job is done, and each that was done twice is named.
+/// Every acknowledged job must be processed, and the import's report must list each one that was processed twice.
 #[test]
 fn crashes_during_an_import_lose_no_job_and_duplicates_are_reported() {
     let requested_seed = env::var("TRELLIS_SEED").ok();
@@ -246,7 +248,7 @@ fn crashes_during_an_import_lose_no_job_and_duplicates_are_reported() {
         .iter()
         .filter(|(_, times)| **times > 1)
         .map(|(body, _)| body);
-    // A put without an answer may be in, under an id that nobody was told.
+    // Skip unacknowledged puts. Such a job may exist, but no client knows its ID.
     let done_twice: Vec<_> = done_twice
         .filter_map(|body| Some((body, ledger.puts.get(body)?)))
         .collect();

@@ -1,3 +1,5 @@
+//! Fills a server with sample jobs, and compares the jobs that two servers hold, regardless of their IDs.
+
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use bytes::Bytes;
@@ -5,27 +7,28 @@ use trellis_tests::Client;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// How much less delay a job may have after it was moved, in seconds, on a busy machine.
+/// How much a job's remaining delay may shrink between two inventories on a busy machine.
 const ELAPSED_SECONDS_MAX: u64 = 300;
 
-/// What is told of a job that goes along.
+/// The properties of a job that an import preserves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JobSummary {
     pub(crate) tube: String,
     pub(crate) state: String,
     priority: String,
     ttr: String,
+    /// The `time-left` of `stats-job`, in seconds.
     pub(crate) time_left: u64,
 }
 
-/// A server's jobs by their bodies.
+/// A server's jobs, keyed by body.
 pub(crate) type Inventory = BTreeMap<String, JobSummary>;
 
 pub(crate) fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a name")
 }
 
-/// Puts jobs in all states into several tubes; none of them is ready within an hour that isn't ready at once.
+/// Puts ready, delayed and buried jobs into three tubes. All delays exceed an hour, so none expires during a test.
 pub(crate) fn fill(address: SocketAddr, jobs: u32) {
     let mut client = Client::connect(address).expect("the server is listening");
     for number in 0..jobs {
@@ -56,7 +59,7 @@ pub(crate) fn fill(address: SocketAddr, jobs: u32) {
     }
 }
 
-/// Looks at every job that there may be.
+/// Peeks at ascending IDs until it has found as many jobs as `stats` reports.
 pub(crate) fn read_inventory(address: SocketAddr) -> Inventory {
     let mut client = Client::connect(address).expect("the server is listening");
     let stats = client.statistics(&Request::Stats).expect("stats");
@@ -95,7 +98,7 @@ pub(crate) fn read_inventory(address: SocketAddr) -> Inventory {
     inventory
 }
 
-/// The same jobs, but for a little time that has passed.
+/// Asserts that both inventories have the same jobs, allowing for the time that has passed between them.
 pub(crate) fn assert_same(before: &Inventory, after: &Inventory) {
     let bodies = |inventory: &Inventory| inventory.keys().cloned().collect::<Vec<_>>();
     assert_eq!(bodies(before), bodies(after));

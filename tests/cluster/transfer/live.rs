@@ -1,3 +1,5 @@
+//! Imports from a running server with `trellis import --from`.
+
 use std::collections::BTreeMap;
 
 use trellis_tests::Client;

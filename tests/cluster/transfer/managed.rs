@@ -1,3 +1,5 @@
+//! Imports a managed queue into targets that can accept only plain jobs.
+
 use trellis_testkit::process::temporary_dir;
 use trellis_tests::Release;
 

@@ -1,4 +1,5 @@
-//! `trellis import`, between Debian's beanstalkd and Trellis, both ways.
+//! Transfers jobs between Debian's beanstalkd and Trellis, in both directions, with `trellis import` and `trellis
+//! export`.
 
 mod binlog;
 mod crashes;
@@ -16,7 +17,7 @@ use std::{
 use serde_json::Value;
 use trellis_testkit::process::{Server, ServerCommand, clean_command, trellis_binary};
 
-/// Debian's beanstalkd.
+/// Starts Debian's beanstalkd.
 fn beanstalkd(flags: &[&str]) -> Server {
     Server::start(ServerCommand {
         program: "beanstalkd".into(),
@@ -28,7 +29,7 @@ fn beanstalkd(flags: &[&str]) -> Server {
     .expect("beanstalkd is installed (make test installs it)")
 }
 
-/// One node of Trellis.
+/// Starts a single Trellis node.
 fn node() -> Server {
     Server::start(ServerCommand {
         program: trellis_binary().expect("the binary was built"),
@@ -49,36 +50,34 @@ fn node() -> Server {
     .expect("a node")
 }
 
-/// `trellis` with these words, to be started.
+/// Builds a `trellis` command.
 fn trellis(args: &[&str]) -> Command {
     let mut command = clean_command(&trellis_binary().expect("the binary was built"));
     command.args(args).stdin(Stdio::null());
     command
 }
 
-/// `trellis import` with these words, to be started.
+/// Builds a `trellis import` command.
 fn import_command(args: &[&str]) -> Command {
     let mut command = trellis(&["import"]);
     command.args(args);
     command
 }
 
-/// What an import came to.
+/// The result of a finished command.
 #[derive(Debug)]
 struct Outcome {
     code: Option<i32>,
-    /// Its report.
+    /// Standard output parsed as JSON, or null if it is not JSON.
     report: Value,
-    /// What it said on standard error.
     stderr: String,
 }
 
-/// Runs `trellis import --json` with these words to its end.
+/// Runs `trellis import --json` and waits for it to exit.
 fn run_import(args: &[&str]) -> Outcome {
     run_command(import_command(args).arg("--json"))
 }
 
-/// Runs a command to its end.
 fn run_command(command: &mut Command) -> Outcome {
     let output = command.output().expect("the command starts");
     Outcome {
@@ -88,7 +87,7 @@ fn run_command(command: &mut Command) -> Outcome {
     }
 }
 
-/// `--from ADDRESS --to ADDRESS`
+/// Returns the arguments `--from ADDRESS --to ADDRESS`.
 fn from_to_args(from: SocketAddr, to: SocketAddr) -> [String; 4] {
     [
         "--from".into(),
@@ -98,13 +97,13 @@ fn from_to_args(from: SocketAddr, to: SocketAddr) -> [String; 4] {
     ]
 }
 
-/// `--binlog DIR --to ADDRESS`
+/// Returns the arguments `--binlog DIR --to ADDRESS`.
 fn binlog_to_args(dir: &Path, to: SocketAddr) -> [String; 4] {
     let dir = dir.display().to_string();
     ["--binlog".into(), dir, "--to".into(), to.to_string()]
 }
 
-/// All words of a command.
+/// Appends `extra` to the source and target arguments.
 fn join_args<'a>(endpoints: &'a [String; 4], extra: &[&'a str]) -> Vec<&'a str> {
     endpoints
         .iter()

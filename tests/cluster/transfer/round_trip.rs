@@ -1,3 +1,6 @@
+//! Offline conversion between binlogs and backups, which preserves job IDs, ages and counters. Also covers salvaging a
+//! damaged backup.
+
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::Path};
 
 use trellis_testkit::process::{Server, temporary_dir};
@@ -7,10 +10,10 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{beanstalkd, inventory::fill, node, run_command, run_import, trellis};
 
-/// Seconds that may pass on a busy machine between two looks.
+/// The time that may pass between two readings of the statistics on a busy machine.
 const ELAPSED_SECONDS_MAX: u64 = 300;
 
-/// All that `stats-job` says of each job, by id; and its body.
+/// The `stats-job` fields of each job, plus a `body` field, by job ID.
 type JobStats = BTreeMap<u64, BTreeMap<String, String>>;
 
 fn job_stats(address: SocketAddr, jobs: u32) -> JobStats {
@@ -21,7 +24,7 @@ fn job_stats(address: SocketAddr, jobs: u32) -> JobStats {
             return None;
         };
         let mut stats = client.statistics(&Request::StatsJob(job)).ok()?;
-        // Where beanstalkd keeps it.
+        // The number of the binlog file is not preserved.
         stats.remove("file");
         stats.insert("body".into(), String::from_utf8_lossy(&body).into_owned());
         Some((id, stats))
@@ -50,7 +53,8 @@ fn assert_same(before: &JobStats, after: &JobStats) {
     }
 }
 
-/// Some jobs have a past: they were released, or kicked. A release without a delay leaves no trace in beanstalkd's log.
+/// Kicks or releases every ninth job, so that some have nonzero counters. The releases have a delay, because beanstalkd
+/// does not write a release without one to its binlog.
 fn release_and_kick_some(address: SocketAddr, jobs: u32) {
     let mut client = Client::connect(address).expect("the server is listening");
     for job in (1..=u64::from(jobs)).filter(|id| id % 9 == 4).map(JobId) {
@@ -77,7 +81,7 @@ fn release_and_kick_some(address: SocketAddr, jobs: u32) {
     }
 }
 
-/// Stops a server and takes its data away.
+/// Kills the server and empties its data directory.
 fn kill_and_wipe(mut server: Server) -> Server {
     server.kill().expect("the process was running");
     fs::remove_dir_all(server.data_dir()).expect("the test owns it");
@@ -94,7 +98,8 @@ fn path_arg(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// From a log folder to a cluster and back, 300 jobs in each round: ids, ages, counts and delays are as they were.
+/// Converts a binlog to a cluster and back. IDs, ages, counters and delays must be preserved. It uses 300 jobs, times
+/// `TRELLIS_ROUNDS`.
 #[test]
 fn a_binlog_survives_a_round_trip_through_a_cluster() {
     let jobs = 300 * rounds(1) as u32;
@@ -208,7 +213,7 @@ fn the_intact_part_of_a_damaged_backup_can_be_salvaged() {
     assert!((200..600).contains(&imported_count), "{imported_count}");
 }
 
-/// beanstalkd leaves out what is longer than its limit, and all that stands behind it.
+/// When it loads a binlog, beanstalkd drops a job that exceeds its `-z` limit, and the records after it.
 #[test]
 fn the_command_that_export_prints_lets_beanstalkd_load_the_largest_bodies() {
     for body_size in [65_534, 65_535, 100_000] {

@@ -1,9 +1,9 @@
-//! A stair beside the cluster: the protocol tried in every order that a small world allows, and whole
-//! nodes tried in simulated time.
+//! The model checker and the deterministic simulation.
 //!
-//! [`model`] holds a world of two nodes with the product's own machine, origins and merger in it,
-//! over an abstract log. It is explored to its end, or walked through at random; and each rule of
-//! the protocol is dropped in turn to see that something notices.
+//! [`model`] runs the production state machine, session table and proposal batcher of two nodes over an abstract Raft
+//! log. It explores the orders in which events can occur, exhaustively or by random walks.
+//!
+//! [`cluster`] runs complete nodes in simulated time, injects faults, and checks the history that the clients record.
 
 pub mod cluster;
 pub mod model;

@@ -1,5 +1,5 @@
-//! `trellis-sim model …`: explore, walk, or drop rules; see `trellis_sim::model`. `trellis-sim whole …`:
-//! whole nodes in simulated time; see `trellis_sim::whole`.
+//! The `trellis-sim` command. Its subcommand `model` runs the model checker (`trellis_sim::model`), and `whole` runs
+//! the cluster simulation (`trellis_sim::cluster`).
 
 use std::{ops::RangeInclusive, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -18,89 +18,88 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// The protocol as a small model.
+    /// Run the model checker
     #[command(subcommand)]
     Model(ModelCommand),
-    /// Whole nodes in simulated time, with faults. Exit code 1: a promise was broken; 2: a run proves
-    /// nothing.
+    /// Simulate a cluster with faults. Exits with 1 for a violation, and with 2 if a single run is inconclusive
     Whole(ClusterArgs),
 }
 
 #[derive(clap::Args)]
 struct ClusterArgs {
-    /// One seed.
+    /// Run one seed
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Seeds from the first to the last, like 1..500.
+    /// Run an inclusive range of seeds, such as 1..500
     #[arg(long, value_parser = parse_range)]
     seeds: Option<RangeInclusive<u64>>,
-    /// How many at the same time.
+    /// Number of seeds to run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Simulated seconds of faults in each run.
+    /// Simulated seconds of fault injection in each run
     #[arg(long, default_value_t = 25)]
     seconds: u64,
-    /// Where histories are kept: those of failures, or that of the one seed.
+    /// Directory for histories. A range of seeds keeps only those of runs that did not pass
     #[arg(long, default_value = "target/sim")]
     histories: PathBuf,
-    /// Where one seed's outcome is written, as JSON.
+    /// File to which the outcome of a single seed is written as JSON
     #[arg(long)]
     outcome: Option<PathBuf>,
-    /// Where a line is added for each of many seeds, as JSON.
+    /// File to which one JSON line is appended for each seed of a range
     #[arg(long)]
     results: Option<PathBuf>,
-    /// What the history says was tested.
+    /// Commit to record in the history, instead of the checked-out one
     #[arg(long)]
     commit: Option<String>,
-    /// Go on after a failure.
+    /// Continue after a seed has failed
     #[arg(long)]
     all: bool,
-    /// Plant a bug; only in a binary that has them (`--features trellis-types/seeded-bugs`).
+    /// Enable a seeded bug. Requires a build with `--features trellis-types/seeded-bugs`
     #[arg(long)]
     bug: Option<String>,
 }
 
 #[derive(Subcommand)]
 enum ModelCommand {
-    /// Look at every state that small worlds can come to.
+    /// Visit every reachable state of the built-in scenarios
     Exhaustive {
-        /// Only this one.
+        /// Run only this scenario
         #[arg(long)]
         scenario: Option<String>,
-        /// Most states of one scenario.
+        /// Maximum number of states per scenario
         #[arg(long, default_value_t = 4_000_000)]
         states: usize,
-        /// Most time for one scenario.
+        /// Time limit per scenario
         #[arg(long, default_value_t = 120)]
         seconds: u64,
-        /// Drop a rule.
+        /// Drop this rule of the protocol
         #[arg(long, value_enum)]
         drop: Option<Rule>,
     },
-    /// Walk at random through random worlds.
+    /// Take random walks through random setups
     Walk {
-        /// The seed of the first walk; the next one has the next seed.
+        /// Seed of the first walk. Each further walk uses the next seed
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// How long.
+        /// Time limit for all walks
         #[arg(long, default_value_t = 60)]
         seconds: u64,
-        /// Most walks.
+        /// Maximum number of walks
         #[arg(long, default_value_t = u64::MAX)]
         walks: u64,
-        /// Drop a rule.
+        /// Drop this rule of the protocol
         #[arg(long, value_enum)]
         drop: Option<Rule>,
     },
-    /// Drop each rule in turn and see that something notices.
+    /// Drop each rule in turn and check that a violation is found
     Mutations {
-        /// The seed of the first walk.
+        /// Seed of the first walk
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// Most time for the walks of one rule, and for each scenario after them.
+        /// Time limit for the walks of each rule, and for each scenario that is tried after them
         #[arg(long, default_value_t = 20)]
         seconds: u64,
-        /// Show how each was noticed.
+        /// Print the trace of each violation
         #[arg(long)]
         traces: bool,
     },
@@ -136,6 +135,7 @@ fn main() -> ExitCode {
     }
 }
 
+/// Parses a single seed, or `first..last` with both ends included.
 fn parse_range(text: &str) -> Result<RangeInclusive<u64>, String> {
     let parse_number = |text: &str| text.parse::<u64>().map_err(|error| error.to_string());
     match text.split_once("..") {
@@ -180,7 +180,7 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
     simulate_seed(&args, seed, commit)
 }
 
-/// What is checked out, if git knows.
+/// Returns the abbreviated hash of the checked-out commit, or "unknown" if Git fails.
 fn git_head() -> String {
     let git = std::process::Command::new("git")
         .args(["rev-parse", "--short", "HEAD"])
@@ -190,7 +190,8 @@ fn git_head() -> String {
     head.unwrap_or_else(|| "unknown".to_owned())
 }
 
-/// The same once more, with chance that follows from the seed.
+/// Runs the same command in a child process with `TRELLIS_SIM_CHANCE` set, so that the seed determines all randomness
+/// from the start of the process.
 fn rerun_deterministically(seed: u64, bug: Option<&str>) -> ExitCode {
     let result = std::env::current_exe().and_then(|program| {
         let mut command = std::process::Command::new(program);
@@ -247,7 +248,7 @@ fn simulate_seed(args: &ClusterArgs, seed: u64, commit: String) -> ExitCode {
             println!("{}: {error}", file.display());
             return ExitCode::from(2);
         }
-        // Only failures are worth the room.
+        // Histories are large, so a series keeps only those of runs that did not pass.
         if outcome.passed() && std::fs::remove_file(&history).is_ok() {
             return ExitCode::SUCCESS;
         }

@@ -1,11 +1,11 @@
-//! The lean part of the model, for every day: the small worlds that are quickly explored, some
-//! thousand walks, and each rule that a few of them miss. `make model` is the whole.
+//! A short run of the model checker: bounded searches, a few thousand random walks, and each dropped rule. `make model`
+//! runs the full check.
 
 use std::time::Duration;
 
 use trellis_sim::model::{Rule, explore, scenarios, violation_kind, walk};
 
-/// More than any of these may take; they end by states and walks.
+/// Long enough that these tests end at their limits of states or walks instead.
 const TIME_LIMIT: Duration = Duration::from_secs(600);
 
 #[test]
@@ -70,7 +70,7 @@ fn dropping_any_rule_causes_a_violation() {
     }
 }
 
-/// A breach says what is broken, so the first one has to be the right one.
+/// The first violation is the one that is reported, so it should point to the rule that was broken.
 #[test]
 fn a_dropped_rule_causes_the_expected_kind_of_violation() {
     let kinds = [

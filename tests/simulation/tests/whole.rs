@@ -1,5 +1,6 @@
-//! The lean part of the simulation of whole nodes, for every day. `make sim SEEDS=1..500` is the
-//! whole. Each seed is a process of its own: chance is the same again only in a new one.
+//! A short run of the cluster simulation. `make sim SEEDS=1..500` runs the full one.
+//!
+//! These tests start the `trellis-sim` binary, because a seed is deterministic only in a new process.
 
 use std::{
     path::Path,
@@ -32,7 +33,7 @@ fn output_text(output: &Output) -> String {
 fn a_seed_reproduces_its_history_byte_for_byte() {
     let first_dir = tempfile::tempdir().expect("a temporary directory");
     let second_dir = tempfile::tempdir().expect("a temporary directory");
-    // Snapshots, lost disks, kills: whatever it is, it is the same again.
+    // Seed 4 starts at an earlier feature level, and seed 12 has five nodes.
     for seed in ["4", "12"] {
         let mut histories = Vec::new();
         for dir in [first_dir.path(), second_dir.path()] {
@@ -60,14 +61,14 @@ fn a_seed_reproduces_its_history_byte_for_byte() {
 
 #[test]
 fn the_first_seeds_pass() {
-    // The first of them found a leader that proposed ticks as fast as it could when it had lost its
-    // majority, and so would stand still in simulated time.
+    // These seeds also guard against a leader that proposes ticks in a busy loop after losing its majority, which would
+    // stop simulated time.
     run_seeds("1..4");
 }
 
 #[test]
 fn more_seeds_pass() {
-    // About one seed in three has a batch, so only this test runs enough of them to expect one.
+    // About one seed in three sends a batch of webhooks, so only this test runs enough seeds to expect one.
     assert!(run_seeds("5..12") > 0, "no seed sent webhooks in a batch");
 }
 
@@ -104,8 +105,8 @@ fn a_run_without_faults_is_inconclusive() {
     );
 }
 
-/// The checker's own stories are short. Here it must find one lie among thousands of answers, while nodes die and
-/// outcomes are unknown.
+/// The checker's own tests use short histories. Here it must find one violation among thousands of replies, in a run
+/// with faults and unknown outcomes.
 #[test]
 fn the_checker_finds_one_violation_injected_into_a_valid_history() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -130,10 +131,10 @@ fn the_checker_finds_one_violation_injected_into_a_valid_history() {
     }
 }
 
-/// A history with a lie in it.
+/// A function that injects one violation into a history.
 type Corruption = fn(Vec<Record>) -> Vec<Record>;
 
-/// The question that had this job deleted, and the job: in the middle of the run.
+/// Returns the record index and the job of the middle one of the acknowledged deletes.
 fn middle_delete(history: &[Record]) -> (usize, JobId) {
     let deletes = history.iter().enumerate().filter_map(|(index, record)| {
         let Record::Invoked { op, call: Call::Delete { job }, .. } = record else {
@@ -146,7 +147,7 @@ fn middle_delete(history: &[Record]) -> (usize, JobId) {
     deletes[deletes.len() / 2]
 }
 
-/// Nobody ever got the job, and it is gone.
+/// Removes the operations that name or return a deleted job, so that it appears to vanish after its put.
 fn lose_job(mut history: Vec<Record>) -> Vec<Record> {
     let (_, lost) = middle_delete(&history);
     let op_on_lost_job = |record: &Record| match record {
@@ -168,7 +169,7 @@ fn lose_job(mut history: Vec<Record>) -> Vec<Record> {
     history
 }
 
-/// A deleted job is delivered once more, to the last who is told of one.
+/// Changes the last delivery in the history into one of a job that was deleted earlier.
 fn redeliver_deleted_job(mut history: Vec<Record>) -> Vec<Record> {
     let (deleted_at, deleted) = middle_delete(&history);
     let body = history.iter().find_map(|record| match record {

@@ -1,4 +1,4 @@
-//! Questions to a node's admin port, or to its HTTP API.
+//! A minimal blocking HTTP client for a node's admin port and HTTP API.
 
 use std::{
     io::{self, Read, Write},
@@ -6,11 +6,7 @@ use std::{
     time::Duration,
 };
 
-/// The body that an admin port answers to a GET.
-///
-/// # Errors
-///
-/// It can't be reached, or the answer is not 200.
+/// Sends a GET request and returns the response body. Any status but 200 is an error.
 pub fn get(address: SocketAddr, path: &str) -> io::Result<String> {
     let response = http_request(address, "GET", path, "", Duration::from_secs(10))?;
     if response.status != 200 {
@@ -22,23 +18,19 @@ pub fn get(address: SocketAddr, path: &str) -> io::Result<String> {
     Ok(response.body)
 }
 
-/// What an admin port answered.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
-    /// HTTP's status code.
+    /// The status code.
     pub status: u16,
-    /// The head, with the status line.
+    /// The status line and the headers.
     pub head: String,
-    /// The body.
+    /// The body, with any chunked encoding removed.
     pub body: String,
 }
 
-/// Asks an admin port anything; `body` is JSON, or empty. No part of the answer takes longer than
-/// `patience`.
-///
-/// # Errors
-///
-/// It can't be reached, or its answer is no HTTP.
+/// Sends one request on a new connection. `body` is JSON or empty. `timeout` applies to each read, not to the whole
+/// response.
 pub fn http_request(
     address: SocketAddr,
     method: &str,
@@ -49,11 +41,7 @@ pub fn http_request(
     http_request_with_headers(address, method, path, &[], body, timeout)
 }
 
-/// The same with more headers.
-///
-/// # Errors
-///
-/// As [`ask`].
+/// Like [`http_request`], with extra headers. A `Host` header replaces the default one.
 pub fn http_request_with_headers(
     address: SocketAddr,
     method: &str,
@@ -96,16 +84,12 @@ pub fn http_request_with_headers(
     })
 }
 
-/// What a node knows of itself and its cluster.
-///
-/// # Errors
-///
-/// As [`get`], or no JSON.
+/// Returns the node's `/v1/status`, which describes the node and its cluster.
 pub fn status(address: SocketAddr) -> io::Result<serde_json::Value> {
     serde_json::from_str(&get(address, "/v1/status")?).map_err(io::Error::other)
 }
 
-/// Joins the pieces of a chunked body: a length in hexadecimal, a line end, so many bytes, a line end.
+/// Decodes a body in chunked transfer encoding. Each chunk is a hexadecimal length, CRLF, the data and CRLF.
 fn decode_chunked(mut body: &str) -> String {
     let mut decoded = String::new();
     while let Some((length, rest)) = body.split_once("\r\n") {

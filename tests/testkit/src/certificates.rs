@@ -1,4 +1,4 @@
-//! CAs and certificates that live as long as a test.
+//! Temporary CAs and certificates for TLS tests.
 
 use std::{
     fs, io,
@@ -24,26 +24,26 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-/// A CA of its own.
+/// A self-signed CA.
 pub struct CertificateAuthority(CertifiedIssuer<'static, KeyPair>);
 
-/// For what a certificate is issued, and whether it is still good.
+/// The purpose and validity of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificateKind {
-    /// A server's, or a node's.
+    /// Valid for both server and client authentication, as a node requires.
     Server,
-    /// A client's: no node may have it.
+    /// Valid only for client authentication, so a node cannot use it.
     Client,
-    /// A server's that expired long ago.
+    /// Like `Server`, but it expired in 2002.
     Expired,
 }
 
-/// Certificate and key, as PEM.
+/// A certificate and its private key.
 #[derive(Clone, Debug)]
 pub struct IssuedCertificate {
-    /// The certificate.
+    /// The certificate in PEM format.
     pub certificate: String,
-    /// Its private key.
+    /// The private key in PEM format.
     pub key: String,
 }
 
@@ -52,11 +52,7 @@ fn to_io_error(error: rcgen::Error) -> io::Error {
 }
 
 impl CertificateAuthority {
-    /// A CA with that name.
-    ///
-    /// # Errors
-    ///
-    /// There are no random numbers.
+    /// Generates a CA with `name` as its common name.
     pub fn new(name: &str) -> io::Result<Self> {
         let mut params = CertificateParams::new(Vec::new()).map_err(to_io_error)?;
         params.distinguished_name.push(DnType::CommonName, name);
@@ -67,16 +63,12 @@ impl CertificateAuthority {
             .map_err(to_io_error)
     }
 
-    /// Its own certificate, as PEM.
+    /// Returns the CA's own certificate in PEM format.
     pub fn pem(&self) -> String {
         self.0.pem()
     }
 
-    /// A certificate for these names and addresses.
-    ///
-    /// # Errors
-    ///
-    /// One of them is neither.
+    /// Issues a certificate for `names`, which are DNS names or IP addresses.
     pub fn issue(&self, names: &[&str], kind: CertificateKind) -> io::Result<IssuedCertificate> {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).map_err(to_io_error)?;
@@ -98,11 +90,7 @@ impl CertificateAuthority {
         })
     }
 
-    /// Makes `folder` what a port with TLS reads: a new certificate, its key, and this CA.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::issue`], or it can't be written.
+    /// Issues a certificate and writes the files that a TLS port reads into `dir`: `tls.crt`, `tls.key` and `ca.crt`.
     pub fn write_tls_dir(
         &self,
         dir: &Path,
@@ -117,12 +105,10 @@ impl CertificateAuthority {
     }
 }
 
-/// Lets clients that know no TLS speak to a port that knows nothing else, as stunnel does: returns where they connect.
-/// `ca` is believed, and `own` shown. It lasts as long as the process.
+/// Starts a proxy that forwards plaintext connections to the TLS port `server`, like stunnel, and returns the proxy's
+/// address.
 ///
-/// # Errors
-///
-/// A certificate that is none, or no free port.
+/// The proxy trusts `ca`, presents `client_certificate` if given, and runs until the process exits.
 #[expect(deprecated, reason = "whatever ciphers there are will do for a test")]
 pub fn start_tls_proxy(
     server: SocketAddr,

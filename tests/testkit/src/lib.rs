@@ -1,7 +1,7 @@
-//! Test tools: what tests of several layers share. Talks (scripted conversations), the servers that
-//! they are played on, and real servers as child processes.
+//! Tools that the tests of several crates share: protocol scripts, servers as child processes, network namespaces,
+//! certificates, and clients that record histories for the checker.
 //!
-//! Architecture invariant: nothing of the product depends on this crate.
+//! Architecture invariant: product crates depend on this crate only in their tests.
 
 pub mod admin;
 pub mod certificates;

@@ -1,6 +1,6 @@
-//! The build's own tools: `cargo xtask tidy`, `cargo xtask test` and `cargo xtask seeded-bugs`.
+//! The project's build tools: `cargo xtask tidy`, `cargo xtask test` and `cargo xtask seeded-bugs`.
 //!
-//! They are Rust, so that they run wherever the project builds.
+//! They are written in Rust so that they run wherever the project builds.
 
 mod seeded;
 mod suite;
@@ -39,8 +39,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// The checkout that contains the current directory. It is not fixed at build time, because checkouts that share a target
-/// directory share this binary.
+/// Returns the root of the checkout that contains the current directory. It is not fixed at build time, because
+/// checkouts that share a target directory share this binary.
 fn root() -> PathBuf {
     let current_dir = std::env::current_dir().unwrap_or_default();
     let root = current_dir
@@ -56,7 +56,7 @@ fn cargo(root: &Path) -> Command {
     )
 }
 
-/// A command that runs in the checkout, without input.
+/// Creates a command that runs in the checkout's root, with no standard input.
 fn command(root: &Path, program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.current_dir(root).stdin(Stdio::null());

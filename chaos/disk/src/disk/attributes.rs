@@ -1,26 +1,24 @@
+//! Reads and changes the attributes of an inode.
+
 use std::time::SystemTime;
 
 use fuser::{Errno, FileAttr, INodeNo};
 
 use super::{Disk, InodeData};
 
-/// Changes of what `stat` tells.
+/// The attributes to change. A field that is `None` leaves its attribute as it is.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AttributeChanges {
-    /// Permissions.
+    /// The permission bits.
     pub mode: Option<u32>,
-    /// User.
+    /// The owner's user ID.
     pub user: Option<u32>,
-    /// Group.
+    /// The owner's group ID.
     pub group: Option<u32>,
 }
 
 impl Disk {
-    /// What `stat` tells.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`.
+    /// Returns an inode's attributes. All four timestamps are the time of its last modification.
     pub fn stat(&self, ino: u64) -> Result<FileAttr, Errno> {
         let inode = self.inode(ino)?;
         let size = match &inode.data {
@@ -46,11 +44,7 @@ impl Disk {
         })
     }
 
-    /// Changes mode and owner. They are durable at once: no story is about them.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`.
+    /// Changes an inode's permissions and owner. The change is durable at once, because no test depends on losing it.
     pub fn set_attributes(&mut self, ino: u64, changes: AttributeChanges) -> Result<(), Errno> {
         let inode = self.inode_mut(ino)?;
         if let Some(mode) = changes.mode {

@@ -1,3 +1,5 @@
+//! The contents of one file: its durable bytes, its unsynced changes, and what a power cut leaves of them.
+
 use std::{
     collections::BTreeMap,
     fs::File,
@@ -11,47 +13,45 @@ use rand::{RngExt, rngs::StdRng};
 
 use super::KeepData;
 
-/// What a disk writes as a whole, in bytes: the granularity of [`Keep::Pages`].
+/// The unit of the simulated page cache. With [`KeepData::Pages`], a page survives entirely or not at all.
 const PAGE_BYTES: usize = 4096;
 
-/// What it never writes in part, in bytes: the granularity of a torn write over what was there.
+/// The unit that a disk writes atomically. An overwrite of durable data is torn only at a sector boundary.
 const SECTOR_BYTES: u64 = 512;
 
-/// One file's bytes: what is on the platters, and what only the page cache knows.
+/// The durable and unsynced contents of a file.
 ///
-/// The durable bytes are a real file, the *object*; what was written since the last sync lies here in memory, as pages
-/// for reading and as changes in order for a power cut.
+/// The durable bytes are stored in a real file, the backing file. Changes since the last sync are kept in memory in two
+/// forms: as dirty pages, which reads use, and as an ordered list, of which a power cut can replay a prefix.
 pub(super) struct FileContent {
     backing_file: Arc<File>,
     backing_path: PathBuf,
-    /// Length of the durable bytes.
+    /// The file's size at the last sync.
     synced_size: u64,
-    /// Length as everybody sees it.
+    /// The size that readers see.
     size: u64,
-    /// Of the durable bytes those below it still count: a truncation since the last sync hides the rest.
+    /// Reads use the backing file only below this offset. It is less than `synced_size` after an unsynced truncation.
     valid_backing_bytes: u64,
     dirty_pages: BTreeMap<u64, Box<[u8; PAGE_BYTES]>>,
     changes: Vec<FileChange>,
     unsynced_bytes: u64,
 }
 
-/// One thing done to a file since its last sync.
+/// A change to a file that has not been synced.
 enum FileChange {
     Write { offset: u64, data: Vec<u8> },
     Resize(u64),
 }
 
-/// What a power cut took from one file.
+/// What a power cut did to one file's unsynced bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct FileLoss {
-    /// Bytes written and not synced that are gone.
     pub(super) bytes_lost: u64,
-    /// Bytes written and not synced that happened to be on the platters.
     pub(super) bytes_kept: u64,
 }
 
 impl FileContent {
-    /// An empty file whose durable bytes will lie at `path`.
+    /// Creates an empty file, with a new backing file at `path`.
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         let backing_file = File::options()
             .read(true)
@@ -74,7 +74,7 @@ impl FileContent {
         self.size
     }
 
-    /// Bytes written since the last sync.
+    /// Returns the number of bytes written since the last sync.
     pub(super) fn unsynced_bytes(&self) -> u64 {
         self.unsynced_bytes
     }
@@ -83,12 +83,11 @@ impl FileContent {
         !self.changes.is_empty()
     }
 
-    /// The object, for a sync of the disk beneath.
     pub(super) fn backing_file(&self) -> Arc<File> {
         self.backing_file.clone()
     }
 
-    /// Up to `len` bytes from `offset`, as a reader sees them.
+    /// Reads up to `len` bytes at `offset`. Dirty pages take precedence over the backing file.
     pub(super) fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let end = self.size.min(offset.saturating_add(len as u64));
         let mut out = Vec::with_capacity(end.saturating_sub(offset) as usize);
@@ -117,7 +116,7 @@ impl FileContent {
                 .backing_file
                 .read_at(&mut page[filled..count], start + filled as u64)?
             {
-                // A hole at the end of the object.
+                // The backing file has ended, so the rest of the page stays zero.
                 0 => break,
                 bytes_read => filled += bytes_read,
             }
@@ -170,7 +169,7 @@ impl FileContent {
         self.valid_backing_bytes = self.valid_backing_bytes.min(size);
     }
 
-    /// Everything written is durable now.
+    /// Makes all changes durable by writing them to the backing file.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if self.valid_backing_bytes < self.synced_size {
             self.backing_file.set_len(self.valid_backing_bytes)?;
@@ -195,7 +194,8 @@ impl FileContent {
         self.unsynced_bytes = 0;
     }
 
-    /// The power is gone: what was not synced is dropped, but for what `keep` lets through.
+    /// Simulates a power cut. It makes the unsynced changes that `keep` and `random` select durable, and discards the
+    /// rest.
     pub(super) fn power_cut(
         &mut self,
         keep: KeepData,
@@ -215,8 +215,7 @@ impl FileContent {
             KeepData::Nothing => {}
             KeepData::Prefix if changes.is_empty() => {}
             KeepData::Prefix => {
-                // Whole changes, and a part of the next one: to the byte of what makes the file
-                // longer, to the sector of what lies over durable bytes.
+                // Replay a random number of complete changes. If the next one is a write, replay a random part of it.
                 let complete_changes = random.random_range(0..=changes.len());
                 for (index, change) in changes.into_iter().enumerate().take(complete_changes + 1) {
                     match change {
@@ -259,7 +258,8 @@ impl FileContent {
         })
     }
 
-    /// How much is there of a write of which the disk got `len` bytes.
+    /// Returns how many bytes survive of a write that was interrupted after `len` bytes. If they end within the durable
+    /// data, the end is rounded down to a sector boundary.
     fn torn_write_len(&self, offset: u64, len: usize) -> usize {
         let end = offset + len as u64;
         match end <= self.synced_size {
@@ -268,7 +268,8 @@ impl FileContent {
         }
     }
 
-    /// Turns one bit over, for readers and on the platters alike.
+    /// Flips one bit in both the dirty page and the backing file, wherever the byte is stored. Returns false if it is
+    /// out of range.
     pub(super) fn flip_bit(&mut self, offset: u64, bit: u8) -> io::Result<bool> {
         if offset >= self.size || bit > 7 {
             return Ok(false);
@@ -284,9 +285,9 @@ impl FileContent {
         Ok(true)
     }
 
-    /// The file is gone for good.
+    /// Deletes the backing file.
     pub(super) fn remove(self) {
-        // What stays behind is found by nobody.
+        // A leftover backing file is harmless, because its inode number is not reused.
         let _ = std::fs::remove_file(&self.backing_path);
     }
 }

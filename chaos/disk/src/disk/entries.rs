@@ -1,4 +1,4 @@
-//! Names of files: those that everybody sees, those that are durable, and what lies between.
+//! Directory entries: the visible ones, the durable ones, and the unsynced changes between them.
 
 use std::{
     collections::BTreeMap,
@@ -10,30 +10,31 @@ use fuser::{Errno, FileType};
 
 use super::{Disk, FileContent, Inode, InodeData, ROOT};
 
-/// What is in a folder.
+/// The entries of one directory, as maps from name to inode number.
 #[derive(Default)]
 pub(super) struct DirEntries {
-    /// As everybody sees it.
+    /// The entries that lookups see.
     pub(super) visible: BTreeMap<OsString, u64>,
-    /// As it would be after a power cut.
+    /// The entries that are durable.
     pub(super) synced: BTreeMap<OsString, u64>,
 }
 
 impl DirEntries {
-    /// Each file as often as it is named.
+    /// Returns the inode number of every visible and every durable entry, including duplicates, because each holds a
+    /// reference.
     pub(super) fn inodes(&self) -> Vec<u64> {
         let inodes = self.visible.values().chain(self.synced.values());
         inodes.copied().collect()
     }
 }
 
-/// One name that was given or taken since it was last synced.
+/// The addition, replacement or removal of one directory entry, which is not yet durable.
 pub(super) struct EntryChange {
-    /// Changes of one order survive a power cut together.
+    /// A power cut keeps or loses pending changes with the same number together, such as the two halves of a rename.
     pub(super) seq: u64,
     pub(super) dir: u64,
     pub(super) name: OsString,
-    /// The file that it names now, if any.
+    /// The inode to which the entry now refers, or `None` if the entry was removed.
     pub(super) target: Option<u64>,
 }
 
@@ -52,21 +53,13 @@ impl Disk {
         }
     }
 
-    /// The file with that name.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`, `ENOTDIR`.
+    /// Returns the inode number of the visible entry `name` in `dir`.
     pub fn lookup(&self, dir: u64, name: &OsStr) -> Result<u64, Errno> {
         let found = self.entries(dir)?.visible.get(name);
         found.copied().ok_or(Errno::ENOENT)
     }
 
-    /// What is in a folder: number, kind and name, with itself and the one above first.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`, `ENOTDIR`.
+    /// Returns the inode number, type and name of each entry in `dir`, starting with `.` and `..`.
     pub fn list(&self, dir: u64) -> Result<Vec<(u64, FileType, OsString)>, Errno> {
         let parent = self.inode(dir)?.location.0;
         let mut listing = vec![
@@ -79,11 +72,8 @@ impl Disk {
         Ok(listing)
     }
 
-    /// Makes an empty file or folder. Its name is lost in a power cut unless it is synced.
-    ///
-    /// # Errors
-    ///
-    /// `EEXIST`, `ENOENT`, `ENOTDIR`, `ENOSPC`, or what the disk beneath says.
+    /// Creates an empty file or directory and returns its inode number. A power cut can lose its entry until that is
+    /// synced.
     pub fn create(
         &mut self,
         dir: u64,
@@ -125,11 +115,7 @@ impl Disk {
         Ok(ino)
     }
 
-    /// Gives a file one more name.
-    ///
-    /// # Errors
-    ///
-    /// `EEXIST`, `ENOENT`, `ENOTDIR`; `EPERM` for a folder.
+    /// Creates a hard link to a file. Fails with `EPERM` for a directory.
     pub fn link(&mut self, ino: u64, dir: u64, name: &OsStr) -> Result<(), Errno> {
         if matches!(self.inode(ino)?.data, InodeData::Dir(_)) {
             return Err(Errno::EPERM);
@@ -141,11 +127,7 @@ impl Disk {
         self.set_entry(dir, name, Some(ino))
     }
 
-    /// Takes a name from a file, or removes an empty folder.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`, `ENOTDIR`, `EISDIR`, `ENOTEMPTY`.
+    /// Removes a file's entry or an empty directory. `kind` is the type that the caller expects to remove.
     pub fn unlink(&mut self, dir: u64, name: &OsStr, kind: FileType) -> Result<(), Errno> {
         let ino = self.lookup(dir, name)?;
         match (&self.inode(ino)?.data, kind) {
@@ -160,12 +142,11 @@ impl Disk {
         self.set_entry(dir, name, None)
     }
 
-    /// Moves a name, over an existing one if need be. Both halves survive a power cut or neither, unless they are in
-    /// two folders of which one was synced.
+    /// Moves an entry. It replaces an existing target, unless `no_replace` is set, in which case it fails with
+    /// `EEXIST`.
     ///
-    /// # Errors
-    ///
-    /// `ENOENT`, `ENOTDIR`, `ENOTEMPTY`; `EEXIST` if `keeps` and the name is taken.
+    /// A power cut keeps both halves of the rename or neither, unless they are in two directories and only one was
+    /// synced.
     pub fn rename(
         &mut self,
         from: (u64, &OsStr),
@@ -175,7 +156,7 @@ impl Disk {
         let ino = self.lookup(from.0, from.1)?;
         match self.lookup(to.0, to.1) {
             Ok(_) if no_replace => return Err(Errno::EEXIST),
-            // Two names of one file: POSIX says that nothing happens.
+            // POSIX specifies that a rename between two links to the same file does nothing.
             Ok(existing) if existing == ino => return Ok(()),
             Ok(existing) => {
                 if let InodeData::Dir(entries) = &self.inode(existing)?.data
@@ -195,12 +176,12 @@ impl Disk {
         Ok(())
     }
 
-    /// The one way in which names change.
+    /// Points a visible entry at `target`, or removes it if that is `None`, and records the change as unsynced.
     fn set_entry(&mut self, dir: u64, name: &OsStr, target: Option<u64>) -> Result<(), Errno> {
         if let Some(ino) = target {
             let inode = self.inode_mut(ino)?;
             inode.links += 1;
-            // Seen, and pending.
+            // The visible entry and the unsynced change each hold a reference.
             inode.ref_count += 2;
         }
         let visible = &mut self.entries_mut(dir)?.visible;
@@ -223,7 +204,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the names of one folder durable, or all.
+    /// Makes the unsynced entry changes of `dir` durable, or those of all directories if it is `None`.
     pub(super) fn sync_entries(&mut self, dir: Option<u64>) {
         let pending = std::mem::take(&mut self.unsynced_entries);
         for change in pending {
@@ -234,17 +215,17 @@ impl Disk {
         }
     }
 
-    /// Makes one change durable.
+    /// Applies one change to the durable entries.
     pub(super) fn persist_entry_change(&mut self, change: EntryChange) {
         let Ok(entries) = self.entries_mut(change.dir) else {
-            // The folder is gone and so is what was in it.
+            // The directory no longer exists, so only the change's reference remains to be dropped.
             if let Some(ino) = change.target {
                 self.drop_ref(ino);
             }
             return;
         };
         let previous = match change.target {
-            // That it was pending becomes that it is durable.
+            // The change's reference passes to the durable entry.
             Some(ino) => entries.synced.insert(change.name, ino),
             None => entries.synced.remove(&change.name),
         };
@@ -253,7 +234,8 @@ impl Disk {
         }
     }
 
-    /// Everybody sees what is durable.
+    /// Replaces the visible entries of every directory with its durable ones, and updates the link and reference
+    /// counts.
     pub(super) fn revert_to_synced_entries(&mut self) {
         let dirs: Vec<u64> = self.inodes.keys().copied().collect();
         let mut released = Vec::new();

@@ -1,4 +1,14 @@
-//! A disk with a page cache that can lose its power: the hard part of the layer, which knows neither FUSE nor sockets.
+//! A model of a file system with a page cache, which can simulate a power cut. It handles no FUSE requests and applies
+//! no fault rules.
+//!
+//! Every file and directory has a visible state and a durable state. Operations change the visible state and record the
+//! change. A sync makes recorded changes durable. A power cut keeps a subset of them, chosen by a seed, and then resets
+//! the visible state to the durable one.
+//!
+//! Invariants:
+//! - Inode numbers and handles are never reused, so a handle from before a power cut stays invalid.
+//! - An inode is kept while a visible entry, a durable entry, an unsynced change or an open handle refers to it. A
+//!   power cut can therefore restore a file whose removal was not synced.
 
 mod attributes;
 mod content;
@@ -24,50 +34,52 @@ use content::FileContent;
 use entries::{DirEntries, EntryChange};
 pub use power::{KeepData, KeepEntries, PowerCutLoss};
 
-/// The folder that everything lies in.
+/// The inode number of the root directory.
 pub const ROOT: u64 = 1;
 
-/// A file whose unsynced bytes are more than this is written back, as a kernel would do by itself, in bytes.
+/// A file with more unsynced bytes than this is synced automatically, which imitates the kernel's writeback.
 const UNSYNCED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// When the name of a file, rather than its bytes, is durable.
+/// Determines when changes to directory entries become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntrySyncMode {
-    /// POSIX to the letter: what was done in a folder is durable when that folder was synced.
+    /// Only a sync of the directory itself makes its entries durable. POSIX guarantees no more than this.
     Strict,
-    /// As a journal does it (ext4): any sync makes all that was done to names before it durable.
+    /// Any sync makes all earlier changes to entries durable, as with the journal of ext4.
     Journal,
 }
 
-/// The disk. All numbers of files are as FUSE has them; none is used twice.
+/// The simulated file system. Files and directories are identified by their FUSE inode numbers.
 pub struct Disk {
-    /// Where the objects lie: one file per number, its durable bytes.
+    /// The real directory that holds the backing files, which are named after their inode numbers.
     backing_dir: PathBuf,
     inodes: BTreeMap<u64, Inode>,
     next_inode: u64,
-    /// Changes of names that are not durable, oldest first.
+    /// The changes to directory entries that are not yet durable, oldest first.
     unsynced_entries: Vec<EntryChange>,
-    /// The number of the newest change; a rename is one change.
+    /// The sequence number of the latest entry change. Both halves of a rename share one number.
     last_entry_seq: u64,
     entry_sync_mode: EntrySyncMode,
-    /// Open handles, and whose. One of before a power cut is not in here.
+    /// Maps each open handle to its inode number. A power cut clears this.
     open_handles: HashMap<u64, u64>,
     next_handle: u64,
-    /// Bytes that the disk holds, if it is to be smaller than the one beneath.
+    /// The simulated size of the disk in bytes. With `None`, only the real disk limits it.
     capacity: Option<u64>,
 }
 
-/// A file or a folder.
+/// A file or a directory.
 struct Inode {
     data: InodeData,
     mode: u16,
     owner: (u32, u32),
     modified_at: SystemTime,
-    /// Where it was last linked to, for people and for rules.
+    /// The parent directory and the name, from which the path is built for matching rules. A file with several hard
+    /// links has only one of them here.
     location: (u64, OsString),
-    /// Names that everybody sees.
+    /// The number of visible directory entries that refer to this inode.
     links: u32,
-    /// Names that everybody sees, durable names, changes of names that are to come, and handles. At 0 it is gone.
+    /// The number of visible entries, durable entries, unsynced entry changes and open handles that refer to this
+    /// inode. The inode is removed at zero.
     ref_count: u64,
 }
 
@@ -77,11 +89,7 @@ enum InodeData {
 }
 
 impl Disk {
-    /// An empty disk whose objects lie in the empty folder `folder`.
-    ///
-    /// # Errors
-    ///
-    /// The folder cannot be made.
+    /// Creates an empty file system. `backing_dir` must be empty, and is created if it does not exist.
     pub fn new(backing_dir: &Path, entry_sync_mode: EntrySyncMode) -> io::Result<Self> {
         std::fs::create_dir_all(backing_dir)?;
         let root = Inode {
@@ -109,28 +117,27 @@ impl Disk {
         })
     }
 
-    /// Where the objects lie.
+    /// Returns the real directory that holds the backing files.
     pub fn backing_dir(&self) -> &Path {
         &self.backing_dir
     }
 
-    /// From now on names are durable by this rule.
     pub fn set_entry_sync_mode(&mut self, mode: EntrySyncMode) {
         self.entry_sync_mode = mode;
     }
 
-    /// From now on the disk holds so many bytes, or as many as the one beneath.
+    /// Limits the disk to `capacity` bytes, or removes the limit if it is `None`.
     pub fn set_capacity(&mut self, capacity: Option<u64>) {
         self.capacity = capacity;
     }
 
-    /// Size and free bytes, if the size was set.
+    /// Returns the capacity and the free space in bytes, if a capacity is set.
     pub fn capacity_and_free(&self) -> Option<(u64, u64)> {
         let capacity = self.capacity?;
         Some((capacity, capacity.saturating_sub(self.used())))
     }
 
-    /// Bytes in all files, each rounded up to a block.
+    /// Returns the bytes in use. Each file is rounded up to a multiple of 4 KiB, and each directory counts as 4 KiB.
     pub fn used(&self) -> u64 {
         let sizes = self.inodes.values().map(|inode| match &inode.data {
             InodeData::Dir(_) => 4096,
@@ -139,7 +146,7 @@ impl Disk {
         sizes.sum()
     }
 
-    /// Bytes written and changes of names that a power cut would take.
+    /// Returns the number of unsynced bytes and the number of unsynced entry changes, which a power cut could lose.
     pub fn unsynced(&self) -> (u64, u64) {
         let bytes = self.inodes.values().map(|inode| match &inode.data {
             InodeData::Dir(_) => 0,
@@ -170,7 +177,7 @@ impl Disk {
         }
     }
 
-    /// The path of a file, from the root and without a first `/`, as it was last linked.
+    /// Returns an inode's path relative to the root, without a leading slash.
     pub fn path(&self, ino: u64) -> String {
         let mut parts = Vec::new();
         let mut current = ino;
@@ -185,7 +192,7 @@ impl Disk {
         parts.join("/")
     }
 
-    /// The path that `name` in `folder` has or would have.
+    /// Returns the path of the entry `name` in `dir`, whether or not the entry exists.
     pub fn entry_path(&self, dir: u64, name: &OsStr) -> String {
         let name = name.to_string_lossy();
         match self.path(dir).as_str() {
@@ -194,11 +201,7 @@ impl Disk {
         }
     }
 
-    /// The file at a path from the root.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`.
+    /// Returns the inode number for a path relative to the root.
     pub fn resolve(&self, path: &str) -> Result<u64, Errno> {
         let mut current = ROOT;
         for part in path.split('/').filter(|part| !part.is_empty()) {
@@ -207,11 +210,7 @@ impl Disk {
         Ok(current)
     }
 
-    /// Opens a file or folder; the handle is good until [`Self::close`] or a power cut.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`.
+    /// Opens a file or directory. The returned handle is valid until [`Self::close`] or a power cut.
     pub fn open(&mut self, ino: u64) -> Result<u64, Errno> {
         self.inode_mut(ino)?.ref_count += 1;
         let handle = self.next_handle;
@@ -220,18 +219,14 @@ impl Disk {
         Ok(handle)
     }
 
-    /// Closes a handle; one of before a power cut is ignored.
+    /// Closes a handle. A handle that a power cut has invalidated is ignored.
     pub fn close(&mut self, handle: u64) {
         if let Some(ino) = self.open_handles.remove(&handle) {
             self.drop_ref(ino);
         }
     }
 
-    /// The disk that a handle was opened on still has its power.
-    ///
-    /// # Errors
-    ///
-    /// `EIO`: it has not.
+    /// Fails with `EIO` unless the handle is still open. This rejects handles from before a power cut.
     pub fn check_handle(&self, handle: u64) -> Result<(), Errno> {
         match self.open_handles.contains_key(&handle) {
             true => Ok(()),
@@ -239,20 +234,14 @@ impl Disk {
         }
     }
 
-    /// Up to `len` bytes from `offset`.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`, `EISDIR`, or what the disk beneath says.
+    /// Reads up to `len` bytes at `offset`, including unsynced data.
     pub fn read(&self, ino: u64, offset: u64, len: usize) -> Result<Vec<u8>, Errno> {
         Ok(self.content(ino)?.read(offset, len)?)
     }
 
-    /// Writes; lost in a power cut unless it is synced.
+    /// Writes `data` at `offset`. A power cut can lose it until the file is synced.
     ///
-    /// # Errors
-    ///
-    /// `ENOSPC`, `ENOENT`, `EISDIR`, or what the disk beneath says.
+    /// Fails with `ENOSPC` if the file would grow by more than the free space.
     pub fn write(&mut self, ino: u64, offset: u64, data: &[u8]) -> Result<(), Errno> {
         let end = offset
             .checked_add(data.len() as u64)
@@ -275,23 +264,16 @@ impl Disk {
         Ok(())
     }
 
-    /// Cuts a file off or extends it with zeros.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`, `EISDIR`.
+    /// Truncates a file or extends it with zeros. This does not check the capacity.
     pub fn resize(&mut self, ino: u64, size: u64) -> Result<(), Errno> {
         self.inode_mut(ino)?.modified_at = SystemTime::now();
         self.content_mut(ino)?.resize(size);
         Ok(())
     }
 
-    /// Makes a file's bytes durable, and its name as [`NameRule`] has it. Returns the object, for who wants to wait
-    /// for the disk beneath.
+    /// Syncs a file or directory. [`EntrySyncMode`] determines which directory entries become durable with it.
     ///
-    /// # Errors
-    ///
-    /// `ENOENT`, or what the disk beneath says.
+    /// For a file, this returns the backing file, so that the caller can also sync it to the real disk.
     pub fn sync(&mut self, ino: u64) -> Result<Option<Arc<File>>, Errno> {
         let backing_file = match &mut self.inode_mut(ino)?.data {
             InodeData::Dir(_) => {
@@ -312,11 +294,7 @@ impl Disk {
         Ok(Some(backing_file))
     }
 
-    /// Makes everything durable.
-    ///
-    /// # Errors
-    ///
-    /// What the disk beneath says.
+    /// Makes all files and directory entries durable.
     pub fn sync_all(&mut self) -> Result<(), Errno> {
         for inode in self.inodes.values_mut() {
             if let InodeData::File(content) = &mut inode.data {
@@ -327,16 +305,12 @@ impl Disk {
         Ok(())
     }
 
-    /// Turns over one bit of a file. False if it has no such bit.
-    ///
-    /// # Errors
-    ///
-    /// `ENOENT`, `EISDIR`, or what the disk beneath says.
+    /// Flips one bit of a file. Returns false if `offset` or `bit` is out of range.
     pub fn flip_bit(&mut self, ino: u64, offset: u64, bit: u8) -> Result<bool, Errno> {
         Ok(self.content_mut(ino)?.flip_bit(offset, bit)?)
     }
 
-    /// One reason less to keep a file.
+    /// Decrements an inode's reference count. At zero, it removes the inode with its backing file or its entries.
     fn drop_ref(&mut self, ino: u64) {
         let Some(inode) = self.inodes.get_mut(&ino) else {
             return;
@@ -356,7 +330,6 @@ impl Disk {
         }
     }
 
-    /// What kind of thing it is.
     fn file_type(inode: &Inode) -> FileType {
         match inode.data {
             InodeData::Dir(_) => FileType::Directory,

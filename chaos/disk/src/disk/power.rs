@@ -1,51 +1,48 @@
+//! Simulates a power cut of the whole file system.
+
 use fuser::Errno;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 
 use super::{Disk, InodeData};
 
-/// What of a file's unsynced bytes happens to be on the platters when the power goes.
+/// Selects which of a file's unsynced writes survive a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeepData {
-    /// Nothing.
     Nothing,
-    /// What was written first, the last of it torn at any byte.
+    /// A random prefix of the writes survives, and the last of them may be torn.
     Prefix,
-    /// Any of the pages: the disk wrote them in an order of its own.
+    /// A random subset of the dirty pages survives, as if the disk had reordered the writes.
     Pages,
 }
 
-/// What of the unsynced changes of names happens to be on the platters.
+/// Selects which unsynced changes to directory entries survive a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeepEntries {
-    /// Nothing.
     Nothing,
-    /// What was done first, in the whole file system.
+    /// A random prefix of the changes survives, in their order across all directories.
     Prefix,
 }
 
-/// What a power cut took.
+/// What a power cut did to the unsynced data. This is the response to the command `cut`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct PowerCutLoss {
-    /// Files with unsynced bytes.
+    /// The number of files that had unsynced changes.
     pub files: u64,
-    /// Unsynced bytes that are gone.
+    /// The number of unsynced bytes that were lost.
     pub bytes: u64,
-    /// Unsynced bytes that are there all the same.
+    /// The number of unsynced bytes that survived.
     pub bytes_kept: u64,
-    /// Unsynced changes of names that are undone.
+    /// The number of unsynced entry changes that were lost.
     pub names: u64,
-    /// Unsynced changes of names that are there all the same.
+    /// The number of unsynced entry changes that survived.
     pub names_kept: u64,
 }
 
 impl Disk {
-    /// The power goes and comes back: what was not synced is gone but for what `keep` and `names` let through, by
-    /// `seed`; every handle is dead.
+    /// Simulates a power cut and a restart, which invalidates all open handles.
     ///
-    /// # Errors
-    ///
-    /// What the disk beneath says.
+    /// Unsynced changes are lost, except those that `keep_data` and `keep_entries` select at random from `seed`.
     pub fn power_cut(
         &mut self,
         keep_data: KeepData,
@@ -58,7 +55,7 @@ impl Disk {
         let first_seq = self.unsynced_entries.first().map_or(0, |change| change.seq);
         let last_kept_seq = match keep_entries {
             KeepEntries::Nothing => 0,
-            // None of them, some, or all.
+            // The range includes keeping none of the changes and keeping all of them.
             KeepEntries::Prefix => {
                 random.random_range(first_seq.saturating_sub(1)..=self.last_entry_seq)
             }

@@ -1,4 +1,4 @@
-//! What survives a power cut, told without a kernel.
+//! Tests of what survives a power cut, on a [`Disk`] that is not mounted.
 
 use std::ffi::OsStr;
 
@@ -37,7 +37,7 @@ impl Fixture {
         self.create(path, FileType::Directory)
     }
 
-    /// A file that was written and synced, name and all.
+    /// Creates a file that contains `text`, and syncs the whole disk.
     fn create_synced_file(&mut self, path: &str, text: &str) -> u64 {
         let file = self.create_file(path);
         self.write(file, 0, text);
@@ -65,7 +65,7 @@ impl Fixture {
         result.expect("a power cut")
     }
 
-    /// What a reader finds at a path.
+    /// Returns the visible contents of the file at `path`.
     fn read_text(&self, path: &str) -> Result<String, Errno> {
         let bytes = self.disk.read(self.disk.resolve(path)?, 0, 1 << 20)?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -258,7 +258,7 @@ fn an_append_can_be_torn_at_any_byte() {
     }
 }
 
-/// What a disk promises, and what those rely upon who write over what is there.
+/// Real disks write sectors atomically, and code that overwrites data in place relies on that.
 #[test]
 fn an_overwrite_is_torn_only_at_sector_boundaries() {
     let mut outcome_counts = [0; 4];

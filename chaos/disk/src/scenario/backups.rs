@@ -1,4 +1,5 @@
-//! Power cuts while a backup is saved, and while one is restored: at every write, sync and new name.
+//! Scenario: the power is cut during `backup save` and `restore`, after increasing numbers of writes, syncs and file
+//! creations.
 
 use std::{
     net::Ipv4Addr,
@@ -17,20 +18,20 @@ use trellis_types::TubeName;
 use super::{Outcome, ScenarioContext, wait_until};
 use crate::Mount;
 
-/// What a program asks of a disk that changes something there.
+/// The operations that modify a file system, as fault rules name them.
 const OPERATIONS: [&str; 3] = ["write", "sync", "create"];
 
-/// How long a command may take until it meets its power cut, or ends.
+/// How long a node may take to start, and a command to reach its power cut or exit.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const JOB_COUNT: u64 = 30;
 
-/// A node on an ordinary disk, and a disk whose power goes.
+/// A node on an ordinary disk, and a faulty file system to which the tested commands write.
 struct BackupFixture<'a> {
     context: &'a ScenarioContext,
     node: NodeProcess,
     disk: Mount,
-    /// On the ordinary disk.
+    /// A complete backup on the ordinary disk, which is the input for restores.
     backup_path: String,
     random: StdRng,
 }
@@ -47,7 +48,8 @@ impl BackupFixture<'_> {
         Ok(command.spawn()?)
     }
 
-    /// What it says, as JSON, and its exit code.
+    /// Runs a `trellis` command and returns its exit code and JSON output. If the output is not JSON, it returns stderr
+    /// as a string instead.
     fn run_command(&self, args: &[&str]) -> Result<(i32, Value)> {
         let output = self.spawn(args)?.wait_with_output()?;
         let response = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
@@ -56,8 +58,8 @@ impl BackupFixture<'_> {
         Ok((output.status.code().unwrap_or(-1), response))
     }
 
-    /// Runs a command until it has done so many operations; then the power goes. `false` if it came to its end
-    /// before that.
+    /// Runs a `trellis` command and cuts the power once it has issued more than `after` operations of the given type.
+    /// Returns false if the command finished with fewer.
     fn run_with_power_cut(&mut self, args: &[&str], operation: &str, after: u64) -> Result<bool> {
         let hang_rule = format!("on {operation} hang 3600 after={after} times=1");
         self.disk.send(&hang_rule)?;
@@ -74,7 +76,7 @@ impl BackupFixture<'_> {
             let keep = ["nothing", "prefix", "pages"][self.random.random_range(0..3)];
             let names = ["nothing", "prefix"][self.random.random_range(0..2)];
             let seed: u32 = self.random.random();
-            // First, because the cut ends the hang and the process must not go on after it.
+            // Kill the process first, because the power cut ends the hang and would let it continue.
             child.kill()?;
             self.disk
                 .send(&format!("cut keep={keep} names={names} seed={seed}"))?;
@@ -86,7 +88,8 @@ impl BackupFixture<'_> {
     }
 }
 
-/// There is a whole backup under its name, or none; and a whole node, or none, and the next restore makes one.
+/// Verifies that an interrupted save leaves a complete backup or none, and that an interrupted restore leaves a
+/// complete data directory or can be repeated.
 pub(super) fn power_cuts(context: &ScenarioContext) -> Result<Outcome> {
     let dir = tempfile::TempDir::with_prefix("trellis-backups-")?;
     let path_of = |name: &str| dir.path().join(name);
@@ -147,15 +150,17 @@ pub(super) fn power_cuts(context: &ScenarioContext) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Does it again and again, each time some operations longer, until it comes to its end. How often the power was cut,
-/// and how often all was there already.
+/// Calls `attempt` with increasingly late power cuts for each type of operation, until the command finishes without
+/// one.
+///
+/// Returns the number of power cuts, and how many of them left a complete result.
 fn cut_at_each_operation(
     fixture: &mut BackupFixture<'_>,
     disk: &Path,
     attempt: fn(&mut BackupFixture<'_>, &Path, &str, u64) -> Result<Option<bool>>,
 ) -> Result<(u64, u64)> {
     let (mut cuts, mut complete) = (0, 0);
-    // Ten rounds are all of them; fewer leave some out.
+    // Five rounds or fewer use a larger step and so skip some operations.
     let step = u64::from(10 / fixture.context.args.rounds.clamp(1, 10));
     for operation in OPERATIONS {
         let mut after = 0;
@@ -163,9 +168,9 @@ fn cut_at_each_operation(
             let dir = disk.join(format!("{operation}-{after}"));
             let attempt = attempt(fixture, &dir, operation, after);
             let attempt = attempt.with_context(|| format!("{operation} {after}"))?;
-            // What is left would make the disk slower, and be in the way.
+            // Leftover files would slow the file system down and could disturb later attempts.
             let _ = std::fs::remove_dir_all(&dir);
-            // Otherwise the next power cut could bring it back.
+            // Sync the removal, or the next power cut could undo it.
             fixture.disk.send("sync")?;
             match attempt {
                 None => break,
@@ -174,14 +179,15 @@ fn cut_at_each_operation(
                     complete += u64::from(was_complete);
                 }
             }
-            // A restore writes thousands of times, most of them one large file.
+            // Increase the step gradually, because a restore issues thousands of writes, mostly to one large file.
             after += step.max(after / 10);
         }
     }
     Ok((cuts, complete))
 }
 
-/// `None` if it came to its end; else whether the backup was there.
+/// Saves a backup with a power cut, and verifies the file if there is one. Returns whether it exists, or `None` if the
+/// save finished without a power cut.
 fn save_with_power_cut(
     fixture: &mut BackupFixture<'_>,
     dir: &Path,
@@ -203,7 +209,8 @@ fn save_with_power_cut(
     Ok(Some(true))
 }
 
-/// The same of a node.
+/// Restores a backup with a power cut, repeats the restore, and verifies the number of jobs. Returns whether the first
+/// restore was already complete, or `None` if it finished without a power cut.
 fn restore_with_power_cut(
     fixture: &mut BackupFixture<'_>,
     dir: &Path,

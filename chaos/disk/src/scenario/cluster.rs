@@ -1,3 +1,5 @@
+//! A cluster of three server processes on loopback, each with its own faulty file system.
+
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr, TcpStream},
@@ -15,31 +17,30 @@ use trellis_testkit::process::{LaunchConfig, NodeProcess, free_base_port};
 
 use crate::Mount;
 
-/// Nodes of a story's cluster.
+/// The number of nodes in the cluster.
 pub(super) const NODES: usize = 3;
 
-/// How long the nodes may take until all are ready.
+/// How long the nodes may take to become ready, or to have a leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How a cluster is made.
+/// The programs and settings with which a [`Cluster`] is started.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterConfig {
-    /// The `trellis` to run.
+    /// The path of `trellis`.
     pub(super) trellis_program: PathBuf,
-    /// The `trellis-chaos-disk` to mount with.
+    /// The path of `trellis-chaos-disk`, which serves the mounts.
     pub(super) disk_program: PathBuf,
-    /// Settings of every node, KEY=VALUE.
+    /// Additional settings for every node, as `KEY=VALUE`.
     pub(super) settings: Vec<String>,
-    /// Whether syncs of the layers wait for the disk beneath.
+    /// Whether syncs also wait for the real disk.
     pub(super) sync_backing_files: bool,
 }
 
-/// Three nodes, each with its data folder on a disk of its own that can be broken.
+/// Three nodes, each with its data directory on its own faulty file system.
 pub(super) struct Cluster {
-    // Processes first, then the disks that they have open.
+    // Fields are dropped in order, so the processes end before their file systems are unmounted.
     nodes: Vec<NodeProcess>,
     disks: Vec<Mount>,
     _dir: TempDir,
@@ -48,7 +49,7 @@ pub(super) struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for disk in &self.disks {
-            // Who hangs in a sync cannot die.
+            // A process that is blocked in a sync cannot exit, so remove the rules first.
             let _ = disk.send("off all");
         }
         self.nodes.clear();
@@ -56,7 +57,7 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// Mounts three disks, starts three nodes on them, and waits until all are ready.
+    /// Mounts three file systems, starts a node on each, and waits until all nodes are ready.
     pub(super) fn start(config: ClusterConfig) -> Result<Self> {
         let dir = TempDir::with_prefix("trellis-disks-")?;
         let (base_port, mut nodes, mut disks) = (free_base_port()?, Vec::new(), Vec::new());
@@ -105,39 +106,38 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// What a history calls a node.
+    /// Returns the node's name in the history.
     pub(super) fn name(node: usize) -> String {
         format!("n{node}")
     }
 
-    /// Where a node's clients connect.
+    /// Returns the address of the node's beanstalkd port.
     pub(super) fn client_address(&self, node: usize) -> SocketAddr {
         self.nodes[node].launch.clients
     }
 
-    /// A node's admin port.
     pub(super) fn admin_address(&self, node: usize) -> SocketAddr {
         self.nodes[node].launch.admin
     }
 
-    /// A node's disk.
+    /// Returns the file system that holds the node's data directory.
     pub(super) fn disk(&self, node: usize) -> &Mount {
         &self.disks[node]
     }
 
-    /// What a node has said since it was started last.
+    /// Returns the node's log output since its latest start.
     pub(super) fn log(&self, node: usize) -> String {
         self.nodes[node].log()
     }
 
-    /// The last lines of every node.
+    /// Returns the end of each node's log, for error messages.
     pub(super) fn log_tails(&self) -> String {
         let log_tail =
             |node: &NodeProcess| format!("-- {}\n{}\n", node.launch.name, node.log_tail(12));
         self.nodes.iter().map(log_tail).collect()
     }
 
-    /// Starts a node that does not run.
+    /// Starts a node that is not running, without waiting for it to become ready.
     pub(super) fn start_node(&mut self, node: usize) -> Result<()> {
         Ok(self.nodes[node].start()?)
     }
@@ -161,20 +161,22 @@ impl Cluster {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// SIGKILL, SIGSTOP, SIGCONT …
+    /// Sends a signal to the node's process.
     pub(super) fn signal(&self, node: usize, signal: Signal) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.nodes[node].signal(signal);
     }
 
-    /// Waits until a process is gone; how it ended.
+    /// Waits for the node's process to exit. The error for a timeout includes the end of each node's log.
     pub(super) fn wait_for_exit(&mut self, node: usize, timeout: Duration) -> Result<ExitStatus> {
         let status = self.nodes[node].wait_for_exit(timeout);
         status.with_context(|| self.log_tails())
     }
 
-    /// kill -9 at one moment, then the power of their disks, then it comes back. What was lost, by node. Each disk has
-    /// a seed of its own.
+    /// Kills the nodes and then cuts the power of their disks. `options` are passed to the command `cut`, with a
+    /// different seed for each disk.
+    ///
+    /// Returns what each disk lost. The nodes stay stopped, and their fault rules are removed.
     pub(super) fn cut_power(
         &mut self,
         nodes: &[usize],
@@ -198,7 +200,8 @@ impl Cluster {
         Ok(losses)
     }
 
-    /// Waits until these nodes say that they are ready and take connections.
+    /// Waits until these nodes are ready, and returns the time that took. Fails early if the node that it is waiting
+    /// for exits.
     pub(super) fn wait_until_ready(&mut self, nodes: &[usize]) -> Result<Duration> {
         let start = Instant::now();
         for node in nodes {
@@ -218,19 +221,19 @@ impl Cluster {
         Ok(start.elapsed())
     }
 
-    /// Whether a node says that it is ready, and lets clients in.
+    /// Returns whether the node passes its readiness probe and accepts client connections.
     pub(super) fn is_ready(&self, node: usize) -> bool {
         trellis_tests::get(self.admin_address(node), "/readyz").is_ok()
             && TcpStream::connect_timeout(&self.client_address(node), Duration::from_secs(1))
                 .is_ok()
     }
 
-    /// A node's own view of the cluster.
+    /// Returns the status that the node reports on its admin port.
     pub(super) fn status(&self, node: usize) -> io::Result<Value> {
         trellis_tests::status(self.admin_address(node))
     }
 
-    /// Who leads, as these nodes agree.
+    /// Waits until all of `nodes` respond to `stats` and exactly one claims to be the leader, and returns that node.
     pub(super) fn leader(&self, nodes: &[usize]) -> Result<usize> {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {

@@ -1,5 +1,5 @@
-//! Damages one file of one node while another node lags, so that these two could form a majority without the newest
-//! jobs. No acknowledged job may be lost.
+//! Scenario: one file of one node is damaged while another node lags, so that these two could form a majority without
+//! the newest jobs. No acknowledged job may be lost.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use super::{Outcome, ScenarioContext, cluster::Cluster, result::FaultRecord, wai
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECTOR_BYTES: usize = 512;
 
-/// A kind of file, and whether a path in a data directory has it.
+/// The name of a kind of file, and a predicate that recognizes it by its path within the data directory.
 type FileKind = (&'static str, fn(&str) -> bool);
 
 const SEGMENT: &str = "log segment";
@@ -66,10 +66,12 @@ const DAMAGES: [Damage; 4] = [
     Damage::RolledBack,
 ];
 
-/// The files of a data directory. Segments lack their unused sectors.
+/// The contents of a data directory's files, by relative path. The unused sectors at the end of log segments are
+/// omitted.
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// Each round takes one kind of file, beginning with log segments, and applies every damage to it in a new cluster.
+/// Each round takes one kind of file, starting with log segments, and tests every type of damage on it, each in a new
+/// cluster.
 pub(super) fn damaged_files(context: &ScenarioContext) -> Result<Outcome> {
     let mut kinds = FILE_KINDS;
     kinds[1..].shuffle(&mut StdRng::seed_from_u64(context.args.seed));
@@ -120,7 +122,8 @@ fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Resul
     take_snapshot(&cluster, damaged)?;
     let older_files = read_files(&directory)?;
     put_jobs(&cluster, damaged, &mut jobs)?;
-    // The state would reveal that the log is an older one.
+    // A second snapshot would make the stored state newer than a rolled-back log, which would reveal the damage. Skip
+    // it for log segments.
     if kind.0 != SEGMENT {
         take_snapshot(&cluster, damaged)?;
     }
@@ -165,7 +168,8 @@ fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Resul
     Ok("detected by the intact node")
 }
 
-/// Returns false if the damage would change nothing.
+/// Damages the last file of this kind, in path order. Returns false if a rollback finds no file with a different older
+/// version.
 fn apply_damage(
     damage: Damage,
     kind: &FileKind,
@@ -188,7 +192,7 @@ fn apply_damage(
     let path = directory.join(&name);
     let file = fs::File::options().write(true).open(&path)?;
     let length = file.metadata()?.len();
-    // At a sector boundary, where a cut is hardest to notice.
+    // Cut at a sector boundary if the file is large enough, because that is hardest to detect.
     let kept_bytes = match content.len() / 2 {
         half @ ..SECTOR_BYTES => half,
         half => half / SECTOR_BYTES * SECTOR_BYTES,
@@ -210,7 +214,7 @@ fn apply_damage(
     Ok(true)
 }
 
-/// Follows docs/errors/quarantined.md.
+/// Recovers the cluster from `survivor` and rebuilds the other nodes, as docs/errors/quarantined.md describes.
 fn recover(cluster: &mut Cluster, survivor: usize, others: [usize; 2]) -> Result<()> {
     let log = cluster.log(survivor);
     ensure!(log.contains("has lost committed entries"), "{log}");
@@ -242,7 +246,7 @@ fn kill(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
     Ok(())
 }
 
-/// Every second body is large enough for a blob file.
+/// Puts 20 jobs and adds them to `jobs`. Every second body is large enough to be stored in a blob file.
 fn put_jobs(cluster: &Cluster, node: usize, jobs: &mut BTreeMap<JobId, String>) -> Result<()> {
     let mut client = Client::connect(cluster.client_address(node))?;
     for repeats in [3, 3_000].repeat(10) {
@@ -279,7 +283,7 @@ fn take_snapshot(cluster: &Cluster, node: usize) -> Result<()> {
 fn read_files(directory: &Path) -> Result<Files> {
     let (mut files, mut pending) = (Files::new(), vec![PathBuf::from(directory)]);
     while let Some(path) = pending.pop() {
-        // A running node deletes files.
+        // Ignore read errors, because a running node may delete files meanwhile.
         if let Ok(entries) = fs::read_dir(&path) {
             pending.extend(entries.flatten().map(|entry| entry.path()));
         } else if let Ok(mut content) = fs::read(&path) {

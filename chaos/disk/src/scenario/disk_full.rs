@@ -1,4 +1,4 @@
-//! A disk without room.
+//! Scenarios: disks that are low on space, and writes that fail with `ENOSPC`.
 
 use std::{
     net::SocketAddr,
@@ -20,22 +20,23 @@ use super::{
     wait_until, workload,
 };
 
-/// Below so many free bytes a node's disk counts as low.
+/// The setting `disk_low_bytes`: a disk with less free space than this counts as low.
 const LOW_THRESHOLD_BYTES: u64 = 32 * 1024 * 1024;
 
-/// What is left of a disk that is low.
+/// The free space that the scenario leaves on a disk, which is below the threshold.
 const FREE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// What lies on it besides, so that the mark is not a share of next to nothing.
+/// The size of a filler file. The smaller of `disk_low_bytes` and `disk_low_percent` applies, so on a tiny disk the
+/// threshold would be too low.
 const BALLAST_BYTES: u64 = 256 * 1024 * 1024;
 
-/// How long the cluster may take to refuse puts, and to take them again.
+/// How long the cluster may take to start refusing puts, or to accept them again.
 const REACTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a node that lacks room may take to end.
+/// How long it may take for a write to fail, and then for the node to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a put is answered.
+/// Sends one put on a new connection and returns the reply.
 fn put(address: SocketAddr, body: &'static [u8]) -> Result<Reply> {
     let mut client = Client::for_tube(address, &TubeName::parse(b"full")?)?;
     Ok(client.request(&Request::Put {
@@ -46,7 +47,7 @@ fn put(address: SocketAddr, body: &'static [u8]) -> Result<Reply> {
     })?)
 }
 
-/// A job of our own.
+/// Puts a job that the scenario deletes later, and returns its ID.
 fn put_job(address: SocketAddr) -> Result<JobId> {
     match put(address, b"to be deleted")? {
         Reply::Inserted(job) => Ok(job),
@@ -59,8 +60,10 @@ fn delete(address: SocketAddr, job: JobId) -> Result<Reply> {
     Ok(client.request(&Request::Delete(job))?)
 }
 
-/// The disks of both followers run low and get room again. Who looks on here puts jobs of its own, so nothing else is
-/// recorded; a recorded load meets the same in `make chaos STORY=disk-low`.
+/// Both followers run low on disk space and then recover. Meanwhile every node must refuse puts but accept deletes.
+///
+/// This scenario puts its own jobs, so it records no history. `make chaos STORY=disk-low` tests the same fault under a
+/// recorded workload.
 pub(super) fn low_space(context: &ScenarioContext) -> Result<Outcome> {
     let mut config = context.config.clone();
     config.settings = vec![
@@ -145,7 +148,8 @@ pub(super) fn low_space(context: &ScenarioContext) -> Result<Outcome> {
         ))
 }
 
-/// Nothing can be written to a part of a node's folder.
+/// Writes to the log, state or snapshot directory of one node fail with `ENOSPC`. The node must exit with code 74, and
+/// work again after a restart.
 pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
     let mut cluster = Cluster::start(context.config.clone())?;
     let args = &context.args;
@@ -171,7 +175,7 @@ pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
         let start = Instant::now();
         wait_until("a write to fail", EXIT_TIMEOUT, || {
             if subdir != "log" {
-                // What the state needs is written now and then; a snapshot needs it now.
+                // The state is written only occasionally, so request a snapshot to force a write now.
                 let _ = post(cluster.admin_address(node), "/v1/snapshot");
             }
             Ok(cluster.disk(node).rule_hits()? > 0)

@@ -1,4 +1,4 @@
-//! A disk that says yes and did something else.
+//! Scenario: the disk reports success for a write that it lost or stored at the wrong offset.
 
 use std::{fs, time::Duration};
 
@@ -13,11 +13,11 @@ use super::{
     wait_until, workload,
 };
 
-/// How long a start may take to be refused.
+/// How long it may take for the rule to trigger, or for a node to exit.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A write of a follower's log is lost, or lands a page further on; the follower is killed and started again. It may
-/// not notice only if it is none the worse for it.
+/// One write to a follower's log is lost or lands a page too far, and the follower is then killed and restarted. It
+/// must either refuse to start or run without violating an invariant.
 pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
     let mut random = StdRng::seed_from_u64(context.args.seed);
     let mut cluster = Cluster::start(context.config.clone())?;
@@ -45,7 +45,7 @@ pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
             Ok(cluster.disk(node).rule_hits()? > 0)
         })?;
         workload.record_fault_start(36, &rule, &[node]);
-        // Sound writes follow, so that it is no torn tail.
+        // Let intact writes follow, so that the damage is not a torn write at the end of the log.
         workload.wait_for_replies(&cluster, 200)?;
         cluster.signal(node, Signal::KILL);
         cluster.wait_for_exit(node, TIMEOUT)?;
@@ -69,7 +69,7 @@ pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
                 }
                 refused_starts += 1;
                 error_lines.push(last_line);
-                // What the message says: an empty folder, and it joins anew.
+                // Follow the error message's advice: empty the data directory, so that the node joins again.
                 for entry in fs::read_dir(cluster.disk(node).path())? {
                     let path = entry?.path();
                     match path.is_dir() {

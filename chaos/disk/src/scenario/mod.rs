@@ -1,4 +1,8 @@
-//! Stories of three real nodes, each on a disk of its own that can be broken, under a recorded load.
+//! Runs the disk fault scenarios.
+//!
+//! Most scenarios start three real nodes, each on its own faulty file system, inject faults under a recorded workload,
+//! and pass the history to the checker. The others verify their expectations directly. Each run prints its result as
+//! one line of JSON, which the fault report reads.
 
 mod backups;
 mod cluster;
@@ -29,7 +33,7 @@ use cluster::ClusterConfig;
 use result::{FaultRecord, RunResult};
 use workload::CheckedHistory;
 
-/// Which stories to tell, and how.
+/// The options of the subcommand `story`, which runs scenarios.
 #[derive(Clone, Debug, Parser)]
 pub struct Args {
     /// Their names; none: all of them.
@@ -54,31 +58,31 @@ pub struct Args {
     pub out: Option<PathBuf>,
 }
 
-/// A story: its name, and how it is told.
+/// A named test in [`SCENARIOS`].
 struct Scenario {
     name: &'static str,
-    /// Whether the checker is to find something broken.
+    /// Whether the history must fail the checker. Such a scenario tests the test setup itself.
     expects_violation: bool,
     description: &'static str,
     run: fn(&ScenarioContext) -> Result<Outcome>,
 }
 
-/// What a story is told with.
+/// The inputs of a running scenario.
 struct ScenarioContext {
     args: Args,
     config: ClusterConfig,
     name: &'static str,
 }
 
-/// What a story came to.
+/// What a scenario returns.
 struct Outcome {
-    /// What the checker says, if the load was recorded.
+    /// The checker's result, if the scenario recorded a workload.
     checked_history: Option<CheckedHistory>,
-    /// What was broken, if the load was not recorded.
+    /// The injected faults, for a scenario that has no history from which to read them.
     faults: Vec<FaultRecord>,
-    /// What was seen besides.
+    /// Measurements and other details to store in the result.
     figures: Map<String, Value>,
-    /// Why it falls short, if it does.
+    /// A message for each expectation that was not met.
     failures: Vec<String>,
 }
 
@@ -190,6 +194,7 @@ impl Outcome {
         self
     }
 
+    /// Records `failure` unless `condition` is true.
     fn require(mut self, condition: bool, failure: impl Into<String>) -> Self {
         if !condition {
             self.failures.push(failure.into());
@@ -198,11 +203,13 @@ impl Outcome {
     }
 }
 
-/// Tells them, prints a line for each, and adds the lines to the file asked for. Whether all of them hold.
+/// Runs the selected scenarios and returns whether all of them passed. It prints each result and appends it to the file
+/// `--out`, if given.
 ///
 /// # Errors
 ///
-/// A story of that name does not exist, or the file can't be written.
+/// Fails if a scenario name is unknown or the file cannot be written. An error inside a scenario becomes part of its
+/// result.
 pub fn run(args: &Args) -> Result<bool> {
     let chosen: Vec<&Scenario> = match args.stories.is_empty() {
         true => SCENARIOS.iter().collect(),
@@ -304,7 +311,8 @@ fn run_scenario(scenario: &Scenario, args: &Args) -> Result<RunResult> {
 }
 
 impl RunResult {
-    /// What the checker says; `broken`: it is to find something broken.
+    /// Adds the checker's verdict and counts to the result. With `expects_violation`, a history that passes the checker
+    /// is a failure.
     fn apply_verdict(&mut self, checked: CheckedHistory, expects_violation: bool) {
         let coverage = &checked.verdict.coverage;
         self.acknowledged = coverage.acknowledged;
@@ -322,7 +330,7 @@ impl RunResult {
                     checked.verdict.first_violated()
                 );
                 if let Some(path) = &checked.kept_history {
-                    // It shows what was wanted and nothing more.
+                    // The failure was expected, so the history is not needed.
                     let _ = std::fs::remove_file(path);
                 }
             }
@@ -346,7 +354,8 @@ impl RunResult {
     }
 }
 
-/// Waits for something, with a bound.
+/// Polls `condition` until it is true and returns the time that took. Fails after `timeout`, or as soon as `condition`
+/// returns an error.
 fn wait_until(
     description: &str,
     timeout: Duration,

@@ -1,4 +1,4 @@
-//! Power cuts.
+//! Scenarios: power cuts under load.
 
 use std::thread;
 
@@ -14,7 +14,7 @@ use super::{
     workload,
 };
 
-/// The power of `count` nodes goes at once, as often as asked for; what survives of unsynced bytes differs by round.
+/// Cuts the power of `count` random nodes at once in each round. The rounds differ in which unsynced data survives.
 pub(super) fn power_cuts(
     context: &ScenarioContext,
     count: usize,
@@ -31,17 +31,17 @@ pub(super) fn power_cuts(
         let mut victims: Vec<usize> = (0..NODES).collect();
         victims.shuffle(&mut random);
         victims.truncate(count);
-        // So that something is under way when the power goes: a sync takes a moment, as it does on real disks.
+        // Delay syncs, as a real disk does, so that there is unsynced data when the power is cut.
         for node in &victims {
             cluster.disk(*node).send("on sync delay 15")?;
         }
-        // Every other time a snapshot is being made, so that files and names are under way, too.
+        // In every second round, also start a snapshot, so that new files and directory entries are unsynced too.
         if round % 2 == 0 {
             let sync_mode = ["names strict", "names journal"][round as usize / 2 % 2];
             for node in &victims {
                 cluster.disk(*node).send(sync_mode)?;
                 let admin = cluster.admin_address(*node);
-                // It dies with its node.
+                // The request ends at the latest when the node is killed, so the thread is not joined.
                 thread::spawn(move || post(admin, "/v1/snapshot"));
             }
         }
@@ -90,7 +90,7 @@ pub(super) fn power_cuts(
         ))
 }
 
-/// Shows that the instrument sees what it is for: disks that lie about syncs lose acknowledged jobs in a power cut.
+/// Tests the test setup: if all disks ignore syncs, a power cut loses acknowledged jobs, and the checker must notice.
 pub(super) fn ignored_syncs(context: &ScenarioContext) -> Result<Outcome> {
     let mut cluster = Cluster::start(context.config.clone())?;
     let args = &context.args;

@@ -1,4 +1,4 @@
-//! What came of a story: one line of JSON in the form of the other chaos stories, with figures of its own beside.
+//! The result of a disk scenario. It has the JSON format of a chaos run's result, plus the scenario's own measurements.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -10,64 +10,64 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use trellis_checker::history::{FaultStage, Nanos, Record, Reply};
 
-/// The line.
+/// The result of one run, stored as one line of JSON.
 #[derive(Debug, Serialize)]
 pub(super) struct RunResult {
-    /// `disks`.
+    /// The test suite, which is always `disks`.
     pub(super) instrument: &'static str,
-    /// Which story.
+    /// The name of the scenario.
     pub(super) story: String,
-    /// What replays it.
+    /// The seed with which to repeat the run.
     pub(super) seed: u64,
-    /// The version of the binary, and the commit of the source.
+    /// The version of the server binary, followed by the Git commit of the source.
     pub(super) version: String,
-    /// When it began, seconds since 1970.
+    /// The start time, in seconds since the Unix epoch.
     pub(super) at: u64,
-    /// How long it took, in seconds.
+    /// The duration of the run.
     pub(super) seconds: f64,
-    /// Of these, in how many nobody could be served by intent.
+    /// Always zero here. The field is required by the format of chaos results.
     pub(super) outage_seconds: f64,
-    /// Operations that were acknowledged.
+    /// The number of operations that were acknowledged.
     pub(super) acknowledged: u64,
-    /// Operations whose outcome stayed unknown.
+    /// The number of operations whose outcome the client never learned.
     pub(super) unknown: u64,
-    /// Invariants that were decided.
+    /// The invariants that the checker verified.
     pub(super) invariants: Vec<String>,
-    /// Each thing that was broken.
+    /// The faults that were injected.
     pub(super) faults: Vec<FaultRecord>,
-    /// `sound`, `broken` or `rejected`.
+    /// `sound` (passed), `broken` (the checker found a violation) or `rejected` (any other failure).
     pub(super) verdict: &'static str,
-    /// Why, if it is not sound.
+    /// The reasons why the run did not pass.
     pub(super) why: Vec<String>,
-    /// Where the history is, if it is not sound.
+    /// The path of the history, if it unexpectedly failed the checker.
     pub(super) kept: Option<PathBuf>,
-    /// What was seen besides.
+    /// The scenario's own measurements.
     pub(super) figures: Map<String, Value>,
 }
 
-/// One thing that was broken.
+/// One injected fault.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct FaultRecord {
-    /// Its number in the list of faults.
+    /// The fault's number in the fault report.
     pub(super) fault: u32,
-    /// The story.
+    /// The name of the scenario.
     pub(super) kind: String,
-    /// Nothing else was broken meanwhile.
+    /// The concurrent fault. It is always `None`, because disk scenarios inject one fault at a time.
     pub(super) with: Option<String>,
-    /// What was done.
+    /// A description of the fault.
     pub(super) seen: String,
-    /// The nodes concerned.
+    /// The names of the affected nodes.
     pub(super) nodes: Vec<String>,
-    /// When it began and was mended, on the run's clock.
+    /// When the fault began, on the history's clock. It is zero if there is no history.
     pub(super) from: Nanos,
-    /// As `from`.
+    /// When the fault was healed, on the same clock as `from`. It equals `from` if no end was recorded.
     pub(super) to: Nanos,
-    /// The longest time meanwhile in which no client of the other nodes (of any node, if all were concerned) was
-    /// acknowledged anything, in milliseconds.
+    /// The longest time during the fault without an acknowledgement on the unaffected nodes, or on any node if all were
+    /// affected. It is zero if there is no history.
     pub(super) gap_ms: u64,
 }
 
-/// The faults of a history, with the gaps that clients saw.
+/// Extracts the faults from a history, and computes the longest gap between acknowledgements during each.
 pub(super) fn collect_faults(scenario: &str, records: &[Record]) -> Vec<FaultRecord> {
     let mut faults: Vec<FaultRecord> = Vec::new();
     let mut active: BTreeMap<Vec<String>, usize> = BTreeMap::new();
@@ -152,14 +152,14 @@ pub(super) fn collect_faults(scenario: &str, records: &[Record]) -> Vec<FaultRec
     faults
 }
 
-/// Nodes may be named in another order when they are mended.
+/// Returns the key that pairs a fault's start with its end, whose records may list the nodes in different orders.
 fn sorted(nodes: &[String]) -> Vec<String> {
     let mut nodes = nodes.to_vec();
     nodes.sort();
     nodes
 }
 
-/// What of the source this is.
+/// Returns the short hash of `HEAD`, with a suffix if tracked files have uncommitted changes.
 pub(super) fn git_commit() -> String {
     let git = |args: &[&str]| {
         let output = Command::new("git").args(args).output().ok()?;

@@ -1,4 +1,4 @@
-//! What a slow follower costs the clients of the others, side by side with calm.
+//! Scenario: measures how a slow or frozen follower affects the put latency on the other two nodes.
 
 use std::{
     net::SocketAddr,
@@ -24,19 +24,19 @@ use super::{
     result::FaultRecord,
 };
 
-/// Clients on each of the two nodes.
+/// The number of clients on each of the two healthy nodes.
 const CLIENTS_PER_NODE: usize = 16;
 
-/// Bytes of a job.
+/// The body of every job.
 const BODY: &[u8] = &[b'x'; 100];
 
-/// The most that a slow follower may cost.
+/// The highest acceptable ratio of the p99 latency during a fault to that of the healthy cluster.
 const P99_RATIO_MAX: f64 = 1.5;
 
-/// A put: in which window, and how long it took.
+/// The phase in which a put started, and its latency.
 type LatencySample = (u32, Duration);
 
-/// Clients that put, and delete what they put.
+/// Client threads that each put a job and delete it in a loop, and measure the latency of the puts.
 struct PutLoad {
     stopping: Arc<AtomicBool>,
     phase: Arc<AtomicU32>,
@@ -81,7 +81,7 @@ impl PutLoad {
         })
     }
 
-    /// What follows counts for this window.
+    /// Assigns the puts that start from now on to `phase`. Phase 0 is not evaluated.
     fn set_phase(&self, phase: u32) {
         self.phase.store(phase, Ordering::Relaxed);
     }
@@ -115,7 +115,7 @@ fn fault_record(
     }
 }
 
-/// Two quantiles of some windows.
+/// The number of puts in some phases, and their median and p99 latency.
 struct LatencySummary {
     puts: usize,
     p50: Duration,
@@ -139,7 +139,8 @@ fn summarize(samples: &[LatencySample], phases: &[u32]) -> LatencySummary {
     }
 }
 
-/// A follower's disk becomes 100 times slower; then a follower is stopped; between them it is calm.
+/// Makes a follower's disk 100 times slower and then freezes the follower, twice each, with a healthy phase before each
+/// fault.
 pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
     let mut config = context.config.clone();
     config.sync_backing_files = true;
@@ -152,7 +153,7 @@ pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
         .collect();
     let duration = Duration::from_secs(context.args.seconds);
     let load = PutLoad::start(&others)?;
-    // Until all have warmed up.
+    // Let the nodes and clients warm up.
     thread::sleep(Duration::from_secs(3));
     let mut slowed_operations = 0;
     let rounds = 2;
@@ -167,7 +168,7 @@ pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
         thread::sleep(duration / rounds);
         slowed_operations += cluster.disk(victim).rule_hits()?;
         cluster.disk(victim).send("off all")?;
-        // While it catches up nothing is compared.
+        // Exclude the time in which the follower catches up.
         load.set_phase(0);
         cluster.wait_until_ready(&[victim])?;
         thread::sleep(Duration::from_secs(2));

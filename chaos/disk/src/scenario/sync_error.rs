@@ -1,4 +1,4 @@
-//! A disk that fails ends the node, in words and with a code of its own (I19).
+//! Scenarios: one sync fails. The node must exit with one error message and a dedicated exit code (I19).
 
 use std::time::Duration;
 
@@ -11,21 +11,22 @@ use super::{
     wait_until, workload,
 };
 
-/// What a node ends with when its disk failed.
+/// The exit code of a node whose write or sync has failed.
 const EXIT_DISK_FAILED: i32 = 74;
 
-/// How long a node may take to notice and to end.
+/// How long it may take for the rule to trigger, and then for the node to exit.
 pub(super) const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What was seen of a node that stopped.
+/// How a node's process exited.
 pub(super) struct NodeExit {
     pub(super) code: Option<i32>,
-    /// Its last line, and how often it said so.
+    /// The last line of its log.
     pub(super) last_line: String,
+    /// The number of log lines that start with `trellis: `, the prefix of a fatal error.
     pub(super) error_lines: usize,
 }
 
-/// Waits until a rule strikes, and then until the node has ended.
+/// Adds a fault rule to the node's disk, and waits until the rule triggers and the node exits.
 pub(super) fn inject_and_wait_for_exit(
     context: &ScenarioContext,
     cluster: &mut Cluster,
@@ -62,7 +63,7 @@ pub(super) fn inject_and_wait_for_exit(
     Ok(exit)
 }
 
-/// Starts a node again and waits until it is ready.
+/// Removes the node's fault rules, restarts it, waits until it is ready, and records the end of the fault.
 pub(super) fn heal_and_restart(
     cluster: &mut Cluster,
     workload: &workload::Workload,
@@ -78,7 +79,7 @@ pub(super) fn heal_and_restart(
 }
 
 impl NodeExit {
-    /// What is wrong with how it stopped.
+    /// Adds a failure to `outcome` unless the exit code is 74 and the log ends with its only fatal error.
     pub(super) fn check(&self, outcome: Outcome, role: &str) -> Outcome {
         let (code, last_line, error_lines) = (self.code, &self.last_line, self.error_lines);
         outcome
@@ -95,12 +96,12 @@ impl NodeExit {
     }
 }
 
-/// One fsync of the log fails and all later ones would succeed.
+/// One sync of the log fails, although a retry would succeed.
 pub(super) fn log_sync_error(context: &ScenarioContext) -> Result<Outcome> {
     fail_on_leader_and_follower(context, "on sync fail EIO path=log/* times=1", false)
 }
 
-/// One fsync of the state fails.
+/// One sync of the stored state fails while a snapshot is taken.
 pub(super) fn state_sync_error(context: &ScenarioContext) -> Result<Outcome> {
     fail_on_leader_and_follower(context, "on sync fail EIO path=state/* times=1", true)
 }
@@ -125,14 +126,14 @@ fn fail_on_leader_and_follower(
         let admin = cluster.admin_address(node);
         let snapshot_request = request_snapshot.then(|| {
             std::thread::spawn(move || {
-                // The rule is there before the state is flushed for it.
+                // Wait until the rule is installed, because the snapshot flushes the state.
                 std::thread::sleep(Duration::from_millis(200));
                 post(admin, "/v1/snapshot")
             })
         });
         let exit = inject_and_wait_for_exit(context, &mut cluster, &workload, node, 27, rule)?;
         if let Some(snapshot_request) = snapshot_request {
-            // Its node died meanwhile.
+            // The request may have failed, because the node has exited.
             let _ = snapshot_request.join();
         }
         let replies_after = workload.wait_for_replies(&cluster, 50)?;
@@ -155,7 +156,7 @@ fn fail_on_leader_and_follower(
     Ok(outcome)
 }
 
-/// An order to an admin port.
+/// Sends an empty POST request to an admin port and returns the raw response.
 pub(super) fn post(address: std::net::SocketAddr, path: &str) -> std::io::Result<String> {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect_timeout(&address, Duration::from_secs(5))?;

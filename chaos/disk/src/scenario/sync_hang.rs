@@ -1,4 +1,4 @@
-//! A disk that hangs.
+//! Scenario: the syncs of the leader's log hang.
 
 use std::time::{Duration, Instant};
 
@@ -12,13 +12,14 @@ use super::{
     wait_until, workload,
 };
 
-/// How long the disk hangs, in seconds.
+/// How long each sync hangs.
 const HANG_SECONDS: u64 = 30;
 
-/// A leader whose log can't be written for so long hands leadership on (design 10.7: 2 s, and an election).
+/// The longest acceptable time until another node leads: 2 s to detect the stall (design 10.7), plus an election.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// The leader's fsyncs hang for 30 s.
+/// Makes the syncs of the leader's log hang. Another node must take over, and the old leader must become unready and
+/// exit.
 pub(super) fn leader_sync_hangs(context: &ScenarioContext) -> Result<Outcome> {
     let mut cluster = Cluster::start(context.config.clone())?;
     let args = &context.args;
@@ -59,7 +60,7 @@ pub(super) fn leader_sync_hangs(context: &ScenarioContext) -> Result<Outcome> {
     context.log(format!(
         "leadership moved after {moved_after:?}; 100 answers {served_after:?} later; not ready {unready_wait:?} later ({unready_after:?} after the first hang)"
     ));
-    // A process whose thread hangs in the kernel is gone only when that lets go.
+    // A process with a thread that is blocked in the kernel exits only when the call returns.
     let status = cluster.wait_for_exit(leader, Duration::from_secs(HANG_SECONDS + 20))?;
     let exited_after = start.elapsed();
     workload.record_node_event(leader, NodeEvent::Killed);

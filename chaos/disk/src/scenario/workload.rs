@@ -1,3 +1,5 @@
+//! Runs the recorded workload of a disk scenario and checks its history.
+
 use std::{
     fs,
     path::PathBuf,
@@ -17,10 +19,10 @@ use super::{
     result::{self, FaultRecord},
 };
 
-/// How long a story's load may take to get so many answers more.
+/// How long [`Workload::wait_for_replies`] waits.
 const REPLIES_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A recorded load on a cluster, and the checker's word on it at the end.
+/// Clients that run against the cluster and record a history, to which the scenario adds its faults.
 pub(super) struct Workload {
     history_path: PathBuf,
     recording: Recording,
@@ -28,19 +30,19 @@ pub(super) struct Workload {
     scenario: String,
 }
 
-/// What came of it.
+/// The result of running the checker on a finished workload.
 pub(super) struct CheckedHistory {
     pub(super) verdict: Verdict,
-    /// Operations acknowledged in a second, while the load ran.
+    /// The number of replies per second while the workload ran.
     pub(super) rate: f64,
-    /// What was broken, and what clients saw of it.
+    /// The faults in the history, with the gaps that clients observed.
     pub(super) faults: Vec<FaultRecord>,
-    /// Where the history is, if it is not sound.
+    /// The path of the history, which is kept only if it did not pass the checker.
     pub(super) kept_history: Option<PathBuf>,
 }
 
 impl Workload {
-    /// Starts the load.
+    /// Starts the clients. The checker will reject the history unless it contains at least `faults_min` faults.
     pub(super) fn start(
         cluster: &Cluster,
         scenario: &str,
@@ -74,12 +76,12 @@ impl Workload {
         })
     }
 
-    /// Something is broken, and was seen to be.
+    /// Records that a fault has taken effect. `fault` is its number in the fault report.
     pub(super) fn record_fault_start(&self, fault: u32, description: &str, nodes: &[usize]) {
         self.record_fault(fault, description, nodes, FaultStage::Begin);
     }
 
-    /// It is mended.
+    /// Records that the fault on these nodes has been healed.
     pub(super) fn record_fault_end(&self, fault: u32, description: &str, nodes: &[usize]) {
         self.record_fault(fault, description, nodes, FaultStage::End);
     }
@@ -91,13 +93,13 @@ impl Workload {
             .record_nemesis(fault, description, &names, stage, true);
     }
 
-    /// A node's process or disk changed.
+    /// Records that a node has started or exited, or that its disk has failed.
     pub(super) fn record_node_event(&self, node: usize, event: NodeEvent) {
         self.recording
             .record_node_event(&Cluster::name(node), event);
     }
 
-    /// Waits until clients heard so many more answers; how long that took.
+    /// Waits until the clients have received `count` more replies, and returns the time that took.
     pub(super) fn wait_for_replies(&self, cluster: &Cluster, count: u64) -> Result<Duration> {
         let start = Instant::now();
         let target = self.recording.reply_count() + count;
@@ -114,7 +116,7 @@ impl Workload {
         Ok(start.elapsed())
     }
 
-    /// Ends the load, lets everything drain, and asks the checker.
+    /// Stops the clients, drains the remaining jobs, and runs the checker on the history.
     pub(super) fn finish_and_check(mut self, cluster: &Cluster) -> Result<CheckedHistory> {
         let replies = self.recording.reply_count();
         let duration = self.started_at.elapsed();

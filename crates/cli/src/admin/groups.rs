@@ -1,4 +1,4 @@
-//! `trellis group …` and the placement of tubes.
+//! The `trellis group` commands, and the placement of tubes in groups.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -49,7 +49,7 @@ pub enum GroupCommand {
     },
 }
 
-/// `trellis group …`
+/// Runs a subcommand of `trellis group`.
 pub fn run(command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List { admin, json } => {
@@ -79,7 +79,7 @@ pub fn run(command: GroupCommand) -> Result<(), Failure> {
     }
 }
 
-/// `trellis tubes place`, or `unplace` if `groups` is empty.
+/// Runs `trellis tubes place`, or `unplace` if `groups` is empty.
 pub fn place(pattern: &str, groups: &[u16], admin: &AdminArgs) -> Result<(), Failure> {
     let body = json!({ "pattern": pattern, "groups": groups });
     print_result(admin.connect()?.post("/v1/routing", &body)?)

@@ -1,4 +1,7 @@
 //! `trellis scale`: changes the number of voters, one member at a time.
+//!
+//! Member names must end in a number, as the pods of a StatefulSet do. The command polls the members and derives the
+//! next step from them each time, so it can be interrupted and repeated.
 
 use std::{
     collections::BTreeMap,
@@ -17,10 +20,10 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Long enough for a new node to copy the whole state.
+/// The time limit of one step, which is long enough for a new node to copy the whole state.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Outlasts an election or a restart. No membership change is possible without a quorum.
+/// How long to wait for a quorum, without which no membership change is possible. It outlasts an election or a restart.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +34,7 @@ struct NumberedNode {
     present: bool,
 }
 
-/// Changes the members until there are `to` voters, those with the lowest numbers.
+/// Changes the members until there are `to` voters. It keeps the members whose names end in the lowest numbers.
 pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
     // clap has validated the value.
     let to: usize = to.parse().unwrap_or(3);
@@ -47,7 +50,7 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
             last_error.clear();
         }
         match &step {
-            // A node that is still forming its cluster lists no members.
+            // A node that is still bootstrapping its cluster lists no members.
             _ if nodes.is_empty() => {
                 let reason = "this node is not a member of a cluster yet";
                 if last_error != reason {
@@ -61,13 +64,13 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
                 return Ok(());
             }
             Step::Remove(name) => {
-                // Two voters are a step on the way to one.
+                // The cluster refuses to shrink to two voters without `force`, but reaching one requires that step.
                 let path = format!("/v1/members/{name}?force={}", to == 1);
                 if is_accepted(cluster.delete(&path)?, &mut last_error)? {
                     print(&format!("removed {name}\n"));
                 }
             }
-            // The node may join by itself, wait for this invitation, or not be running yet.
+            // The node may join by itself, wait for this request, or not be running yet.
             Step::Invite(name, address) => {
                 if step != previous {
                     print(&format!("waiting for {name} at {address}\n"));
@@ -93,7 +96,7 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
     }
 }
 
-/// Reads the members, and waits up to [`QUORUM_TIMEOUT`] until a majority of the voters is present.
+/// Reads the members, and waits up to [`QUORUM_TIMEOUT`] until a majority of the voters is reachable.
 fn members_with_quorum(cluster: &Client) -> Result<Value, Failure> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     let mut is_announced = false;
@@ -118,7 +121,7 @@ fn members_with_quorum(cluster: &Client) -> Result<Value, Failure> {
     }
 }
 
-/// The absent voters, if the others are not a majority.
+/// The names of the unreachable voters, if the others are not a majority.
 fn missing_for_quorum(members: &Value) -> Option<String> {
     let members = members["members"].as_array()?.iter();
     let (present, absent): (Vec<_>, Vec<_>) = members
@@ -132,7 +135,8 @@ fn missing_for_quorum(members: &Value) -> Option<String> {
     (!absent.is_empty() && present.len() <= absent.len()).then(|| names.join(", "))
 }
 
-/// Prints a refusal unless it repeats the last one. Fails if a retry cannot succeed.
+/// Returns whether the change was accepted, and prints a refusal unless it repeats the last one. Fails on 401 and 403,
+/// which a retry cannot fix.
 fn is_accepted(response: AdminResponse, last_error: &mut String) -> Result<bool, Failure> {
     let is_denied = matches!(response.status, 401 | 403);
     match response.into_result() {
@@ -152,7 +156,7 @@ fn is_accepted(response: AdminResponse, last_error: &mut String) -> Result<bool,
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     Remove(String),
-    /// The name and the expected peer address.
+    /// Add the member with this name and expected peer address.
     Invite(String, String),
     Wait(String),
     Done,
@@ -169,8 +173,8 @@ impl std::fmt::Display for Step {
     }
 }
 
-/// Keeps the lowest numbers and removes the highest first. No node is removed while a remaining one is unreachable,
-/// because that would use up the fault tolerance.
+/// Chooses the next step. It keeps the lowest numbers and removes the highest first. No node is removed while a
+/// remaining one is unreachable, because that would use up the fault tolerance.
 fn next_step(nodes: &BTreeMap<u64, NumberedNode>, voter_count: usize) -> Step {
     let mut remaining = nodes.values().take(voter_count);
     if let Some(node) = remaining.find(|node| !(node.voter && node.present)) {
@@ -197,7 +201,7 @@ fn next_step(nodes: &BTreeMap<u64, NumberedNode>, voter_count: usize) -> Step {
     }
 }
 
-/// `queue-0` as number 3 is `queue-3`.
+/// Replaces the number at the end of a name: `queue-0` with `to` 3 becomes `queue-3`.
 fn renumbered(name: &str, from: u64, to: u64) -> String {
     let stem = name.strip_suffix(&from.to_string()).unwrap_or(name);
     format!("{stem}{to}")
@@ -228,7 +232,8 @@ fn members_by_ordinal(members: &Value) -> Result<BTreeMap<u64, NumberedNode>, Fa
             voter: member["voter"] == true,
             present: member["present"] == true,
         };
-        // A duplicate name means that a member is being replaced.
+        // Two members with one number mean that a member is being replaced. It counts as unreachable until that is
+        // finished.
         let duplicate = nodes.insert(number, node.clone());
         if let Some(duplicate) = duplicate {
             let present = false;

@@ -14,7 +14,8 @@ use crate::{
     },
 };
 
-/// Status fields in the order that is most useful for troubleshooting. docs/troubleshooting.md explains each.
+/// The status fields by section, in the order that is most useful for troubleshooting. docs/troubleshooting.md explains
+/// each.
 const STATUS_SECTIONS: [&[&str]; 4] = [
     &[
         "name",
@@ -76,7 +77,7 @@ pub fn format_status(status: &Value) -> String {
     };
     let mut text = format_readiness(status, "not_ready");
     text.push_str(&format_unreachable(status));
-    // The readiness line and the member table cover these.
+    // The readiness line and the member table show these fields.
     let mut printed = vec!["ready", "not_ready", "members"];
     for section in STATUS_SECTIONS {
         let section: Map<String, Value> = section
@@ -99,7 +100,7 @@ pub fn format_status(status: &Value) -> String {
         }
     }
     printed.extend(STATUS_SECTIONS.iter().copied().flatten());
-    // Fields of newer releases.
+    // Print the remaining fields, such as those of newer releases.
     for (key, value) in fields {
         if !printed.contains(&key.as_str()) && has_value(value) {
             write_field(&mut text, key, value, 0);
@@ -112,7 +113,8 @@ pub fn format_status(status: &Value) -> String {
     text
 }
 
-/// The remaining steps of an upgrade, and the rollback deadline.
+/// Describes what an upgrade is waiting for: outdated members, or the end of the period in which a rollback is
+/// possible.
 fn format_upgrade(status: &Value) -> String {
     let level = format_scalar(&status["level"]);
     let outdated = status["behind"].as_array().into_iter().flatten();
@@ -159,7 +161,8 @@ pub fn format_health(report: &Value) -> String {
     text
 }
 
-/// Whether the node is ready, and why not. Empty if its release does not report this.
+/// Formats the line that says whether the node is ready, or why not. It is empty if the node's release does not report
+/// this.
 pub(super) fn format_readiness(report: &Value, reasons: &str) -> String {
     match report.get("ready") {
         Some(Value::Bool(true)) => {

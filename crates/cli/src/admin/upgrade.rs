@@ -21,7 +21,7 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A frozen node accepts the connection and never responds.
+/// How long to wait for a node's status. A frozen node accepts the connection and never responds.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Arguments of `trellis upgrade check`.
@@ -97,8 +97,8 @@ fn check_once(args: &CheckArgs, clients: &[Client]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One client for each address of the host, since a headless Service also lists dead and empty pods. An HTTPS URL is
-/// used as it is, because the certificate must match its name.
+/// Creates one client for each IP address of each host, because a headless Kubernetes Service also lists pods that are
+/// dead or have no data. An HTTPS URL is not resolved, because the certificate must match its name.
 fn connect_to_all(admin: &AdminArgs) -> Result<Vec<Client>, Failure> {
     let resolve = |address: &str| {
         let host = address.strip_prefix("http://").unwrap_or(address);
@@ -119,8 +119,9 @@ fn connect_to_all(admin: &AdminArgs) -> Result<Vec<Client>, Failure> {
         .collect()
 }
 
-/// The status of the leader, or else of the best-informed member. The inner error means that there is no cluster; the
-/// outer one, that a server refused the request, so nothing is known.
+/// Returns the status of the leader, or else of the member with the most recent information. The inner error means that
+/// no cluster was found. The outer one means that a server refused the request or is not an admin port, so nothing is
+/// known.
 fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
     let responses: Vec<_> = thread::scope(|scope| {
         let requests: Vec<_> = clients
@@ -187,7 +188,8 @@ impl Status {
         Err(Failure::new(Exit::Failed, message))
     }
 
-    /// Returns a warning if voters would be stopped at no cost to the quorum.
+    /// Fails if running only `replicas` nodes would lose a quorum that exists now. Returns a warning if it would stop
+    /// voters without that effect.
     fn check_replicas(&self, replicas: u64) -> Result<Option<String>, Failure> {
         let (mut stopped, mut present, mut remaining) = (Vec::new(), 0, 0);
         for voter in self.voters() {

@@ -23,7 +23,7 @@ impl Client {
         self.admin_request(Method::GET, path, String::new())
     }
 
-    /// As [`Self::get`], for a route that the API serves too.
+    /// Like [`Self::get`], but for a client of the API port. The route must exist on both ports.
     pub(crate) fn get_from_api(&self, path: &str) -> Result<AdminResponse, Failure> {
         Ok(self.send(Port::Api, &RawRequest::get(path))?.into())
     }

@@ -10,9 +10,10 @@ use crate::exit::{Exit, Failure};
 /// Why an API request failed.
 #[derive(Debug)]
 pub struct ClientError {
-    /// `None` if there was no response, or one from something else, such as a proxy.
+    /// The API's error. It is `None` if there was no response, or one from something else, such as a proxy.
     problem: Option<Problem>,
-    /// Whether a proxy reported that it cannot reach a node at the moment.
+    /// Whether the response was a 5xx, 408 or 429 without the API's error format, as from a proxy that cannot reach a
+    /// node.
     is_proxy_error: bool,
     /// The error to report if the command cannot continue.
     pub failure: Failure,
@@ -54,7 +55,7 @@ impl ClientError {
         )
     }
 
-    /// The error of a write request, which says so if the write may have taken effect.
+    /// Converts the error of a write request, and adds a warning to the message if the write may have taken effect.
     pub fn into_write_failure(self) -> Failure {
         match self.is_uncertain() {
             true => self
@@ -91,7 +92,7 @@ impl From<Reply> for ClientError {
         let is_proxy_error = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
         let body: Value = serde_json::from_str(&text).unwrap_or_default();
         let cause = match body["error"].as_str() {
-            // The format of the admin port, and of a TLS port that receives plain HTTP.
+            // The admin port uses this format, as does a TLS port that receives plain HTTP.
             Some(error) => format!(": {} (--api)", error.replace(char::is_control, " ")),
             None if is_proxy_error => ", probably from a proxy".to_owned(),
             None => " and does not appear to be the Trellis HTTP API (--api)".to_owned(),

@@ -1,4 +1,7 @@
 //! Failover between the nodes in a list of addresses.
+//!
+//! A request goes to the current node, and moves on to the next if there is no response or the status is 502 to 504. A
+//! write moves on only if it certainly had no effect or has an idempotency key, so that it is not applied twice.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -8,11 +11,12 @@ use ureq::http::{Method, StatusCode};
 use super::transport::{Client, NoResponse, Port, Reply};
 use crate::exit::{Exit, Failure};
 
-/// How long a read waits for a node while another one is left to try.
+/// How long a `GET` waits for data from a node while another node is left to try.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Client {
-    /// Tries each node at most once. A write that may have been applied is repeated only if it has an idempotency key.
+    /// Sends a request, trying each node at most once. A write that may have been applied is repeated only if it has an
+    /// idempotency key.
     pub(super) fn send(&self, port: Port, raw: &RawRequest) -> Result<Reply, Failure> {
         let is_read = raw.method == Method::GET;
         if !is_read {
@@ -47,12 +51,13 @@ impl Client {
             .unwrap_or_else(|| Err(Failure::new(Exit::Unreachable, errors.join("; "))))
     }
 
-    /// Skips unresponsive nodes with a read, because a write that gets no response cannot be repeated.
+    /// Advances past unresponsive nodes with a harmless read. This precedes a write, which may not be repeatable if it
+    /// gets no response.
     pub(super) fn find_responding_node(&self, port: Port) {
         if self.nodes.urls.len() > 1 && !self.nodes.is_responding.load(Relaxed) {
             let path = match port {
                 Port::Admin => "/readyz",
-                // Not a route: the 404 costs nothing and needs no permission.
+                // This path is not a route. The 404 is cheap and needs no permission.
                 Port::Api => "/v1/ping",
             };
             // If no node responds, the write itself reports why.
@@ -61,12 +66,12 @@ impl Client {
     }
 }
 
-/// Whether another node may be able to serve the request.
+/// Whether the status means that this node is unavailable, so that another may be able to serve the request.
 fn is_unavailable(status: StatusCode) -> bool {
     matches!(status.as_u16(), 502..=504)
 }
 
-/// Whether the node says that it did not execute the request.
+/// Whether the response states that the request was not executed.
 fn was_refused(reply: &Reply) -> bool {
     serde_json::from_str::<Problem>(&reply.text)
         .is_ok_and(|problem| matches!(problem.code(), Code::NotServing | Code::NoMajority))

@@ -19,13 +19,14 @@ impl Nodes {
         }
     }
 
-    /// Each node with its index, starting with the current one.
+    /// Iterates over all nodes with their indexes, starting with the current one.
     pub(super) fn starting_at_current(&self) -> impl Iterator<Item = (usize, &str)> {
         let urls = self.urls.iter().map(String::as_str).enumerate().cycle();
         urls.skip(self.current.load(Relaxed)).take(self.urls.len())
     }
 
-    /// Only the first thread that sees a node fail advances; if all did, they could cycle back to that node.
+    /// Makes the next node current, if `failed` still is. If each thread that saw the failure advanced, they could
+    /// cycle back to the failed node.
     pub(super) fn advance(&self, failed: usize) {
         let next = (failed + 1) % self.urls.len();
         let advanced = self

@@ -16,10 +16,10 @@ use super::{
 };
 use crate::exit::{Exit, Failure};
 
-/// Long enough for a membership change, which waits for a learner to catch up.
+/// The time limit of a whole request. It exceeds the admin port's limit of 60 s for a change, such as adding a member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Fits the largest body in base64.
+/// The size limit of a response, which fits the largest message body in base64.
 const RESPONSE_BYTES_MAX: u64 = 2 * limits::BODY_BYTES_MAX as u64;
 
 /// A client for the same port of one or more nodes.
@@ -54,12 +54,13 @@ pub fn addresses(list: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Client {
-    /// `list` has URLs or HOST:PORT pairs, separated by commas. Fails if the credentials cannot be read.
+    /// Creates a client for `list`, which has URLs or HOST:PORT pairs separated by commas. Fails if the list is empty
+    /// or the credentials cannot be read.
     pub fn new(list: &str, credentials: &Credentials) -> Result<Self, Failure> {
         Self::with_read_timeout(list, credentials, None)
     }
 
-    /// A read timeout detects a failed machine, whose connections stay open.
+    /// Like [`Self::new`], with a timeout for each read. That detects a failed machine, whose connections stay open.
     pub(crate) fn with_read_timeout(
         list: &str,
         credentials: &Credentials,
@@ -79,7 +80,7 @@ impl Client {
         })
     }
 
-    /// Names this client in lists of workers and in history.
+    /// Sets the name under which this client appears in lists of workers and in the message history.
     pub(crate) fn with_worker_name(self, name: String) -> Self {
         Self {
             worker_name: Some(name),

@@ -21,7 +21,7 @@ use crate::{
     output::{notice, print, table::align_columns, value_text},
 };
 
-/// `trellis schedules …`
+/// Runs a subcommand of `trellis schedules`.
 pub fn schedules(command: SchedulesCommand) -> Result<(), Failure> {
     match command {
         SchedulesCommand::Create(args) => create(args),
@@ -55,7 +55,7 @@ fn call<O: Operation<Path = ScheduleName, Body = ()>>(
     Ok(common.connect()?.call(&request)?)
 }
 
-/// Resolves the first argument, which is the name or the cron expression.
+/// Moves the positional argument to `name` or `cron`, depending on the other flags.
 fn normalize(args: &mut CreateArgs) -> Result<(), Failure> {
     let usage = |reason: String| Failure::new(Exit::Usage, reason);
     match args.name_or_cron.take() {
@@ -71,7 +71,7 @@ fn normalize(args: &mut CreateArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The same schedule gets the same name, so that repeating the command creates no duplicate.
+/// Derives a name from a hash of the schedule, so that repeating the command creates no duplicate.
 fn derive_name(args: &CreateArgs) -> String {
     let identity = json!([
         args.cron, args.zone, args.at, args.queue, args.url, args.body
@@ -147,7 +147,7 @@ fn format_next_runs(schedule: Schedule) -> String {
     }
 }
 
-/// Unparsed schedules, so that `--json` keeps unknown fields and long numbers.
+/// A page of unparsed schedules, so that `--json` keeps unknown fields and long numbers.
 #[derive(Serialize, Deserialize)]
 struct Page {
     schedules: Vec<Box<RawValue>>,

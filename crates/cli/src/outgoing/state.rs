@@ -9,7 +9,7 @@ use trellis_api::{
 use super::args::OutgoingCommand;
 use crate::{args::CommonArgs, exit::Failure};
 
-/// `trellis outgoing …`
+/// Runs a subcommand of `trellis outgoing`.
 pub fn outgoing(command: OutgoingCommand) -> Result<(), Failure> {
     match command {
         OutgoingCommand::Show { common } => run::<ShowOutgoing>(&common),

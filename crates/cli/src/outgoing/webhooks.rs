@@ -18,7 +18,7 @@ use crate::{
     queues::all_queues,
 };
 
-/// `trellis webhooks …`
+/// Runs a subcommand of `trellis webhooks`.
 pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
     match command {
         WebhooksCommand::Set {
@@ -86,7 +86,7 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
     }
 }
 
-/// Errors do not repeat the argument, which may contain a credential.
+/// Parses `NAME:VALUE` arguments. Errors do not repeat a value, which may be a credential.
 fn parse_headers(arguments: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let mut headers = BTreeMap::new();
     for argument in arguments {
@@ -108,7 +108,7 @@ fn parse_headers(arguments: &[String]) -> Result<BTreeMap<String, String>, Failu
 
 fn list(common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
-    // Untyped, so that `--json` keeps the fields of later releases.
+    // The consumers stay untyped, so that `--json` keeps the fields of later releases.
     let mut webhooks = Vec::new();
     for queue in all_queues(&client, "")?
         .into_iter()
@@ -150,7 +150,7 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The server returns a secret only once. If that response was lost, the secret must be rotated.
+/// Formats a new signing secret. The server returns it only once, so without one the text explains how to rotate it.
 pub(super) fn format_secret(secret: Option<&str>, queue: &str) -> String {
     match secret {
         Some(secret) => format!("signed with {secret} (save this secret; it is not shown again)\n"),

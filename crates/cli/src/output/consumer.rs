@@ -4,7 +4,7 @@ use trellis_api::consumer::{Consumer, ConsumerKind};
 
 use super::text::{format_duration, one_line};
 
-/// Why a webhook is not being delivered.
+/// Describes why a webhook is not being delivered, or returns `None` if there is no problem.
 pub(crate) fn delivery_problem(consumer: &Consumer) -> Option<String> {
     let state = match (&consumer.stopped, consumer.rests_s, &consumer.last_error) {
         (Some(reason), ..) => format!("stopped: {reason} (restart it with `trellis webhooks set`)"),

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-/// One `key: value` line per field, with nested values indented.
+/// Formats JSON as one `key: value` line per field, with nested values indented.
 pub(crate) fn format_nested(value: &Value) -> String {
     let mut text = String::new();
     write_nested(&mut text, value, 0);

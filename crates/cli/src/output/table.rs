@@ -1,4 +1,4 @@
-//! Tables.
+//! Formatting of tables.
 
 use super::text::format_duration;
 
@@ -25,16 +25,16 @@ pub fn align_columns<const N: usize>(rows: &[[String; N]]) -> String {
 /// A queue or tube, from the API or the admin port.
 pub(crate) struct QueueRow<'a> {
     pub name: &'a str,
-    /// Ready, in flight, delayed, buried, and waiting workers.
+    /// The numbers of ready, in-flight, delayed and buried messages, and of waiting workers.
     pub counts: [u64; 5],
     pub oldest_age_s: Option<u64>,
     /// Text at the end of the row.
     pub note: String,
 }
 
-/// `heading` is the title of the name column.
+/// Formats a table of queues or tubes. `heading` is the title of the name column.
 pub(crate) fn queue_table(heading: &str, rows: &[QueueRow<'_>]) -> String {
-    // A name may have 200 bytes, which must not widen every row.
+    // The width is capped, because a name may have 200 bytes and must not widen every row.
     let width = rows.iter().map(|row| row.name.len()).max();
     let width = width.unwrap_or_default().clamp(4, 40);
     let mut text = format!(

@@ -10,7 +10,7 @@ pub fn print(text: &str) {
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
-/// `3 messages`
+/// Formats a count as `1 message` or `3 messages`.
 pub fn message_count(messages: u64) -> String {
     match messages {
         1 => "1 message".to_owned(),
@@ -27,7 +27,7 @@ pub fn value_text(value: &Value) -> String {
     }
 }
 
-/// `max_retries 3 -> 5`, with a warning if the change destroys data.
+/// Formats a change as `max_retries 3 -> 5`, with a warning if it deletes the history.
 pub(crate) fn setting_change(name: &str, old: &Value, new: &Value) -> String {
     let effect = match (name, new) {
         ("history_s", Value::Null) => " (deletes the history)",
@@ -41,7 +41,8 @@ pub fn notice(text: &str) {
     let _ = io::stderr().write_all(format!("trellis: {text}\n").as_bytes());
 }
 
-/// Replaces control characters, so that text from a server or a file cannot break a line or drive the terminal.
+/// Replaces control characters with spaces, so that text from a server or a file cannot break a line or send escape
+/// sequences to the terminal.
 pub(crate) fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

@@ -81,7 +81,7 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
     }
     match entry.fields.get("type").map(Value::as_str) {
         None => {}
-        // Any kind of worker can consume a queue by default.
+        // Any kind of worker can consume a queue by default, so this type needs no setting.
         Some(Some("worker")) => drop(entry.fields.remove("type")),
         Some(Some("http_pull")) => {
             entry.fields.insert("type".to_owned(), "pull".into());
@@ -96,7 +96,7 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Errors do not repeat header values, which may be credentials.
+/// Validates and normalizes a key of the consumer. Errors do not repeat header values, which may be credentials.
 fn normalize_consumer_field(key: &str, value: Value) -> Result<Value, String> {
     match (key, value) {
         ("outage_grace_s", Value::String(text)) => units::seconds(&text).map(Value::from),
@@ -121,14 +121,14 @@ fn normalize_consumer_field(key: &str, value: Value) -> Result<Value, String> {
 fn normalize_setting(key: &str, value: Value) -> Result<Value, String> {
     let with_key = |reason: String| format!("{key}: {reason}");
     let value = match value {
-        // Here null deletes the history, which is the opposite of `unlimited`.
+        // A null `history_s` deletes the history, so `unlimited` must not become null as it does below.
         Value::String(text) if key == "history_s" => {
             json!(units::history(&text).map_err(with_key)?)
         }
         Value::String(text) if key == "history_bytes" => {
             units::bytes(&text).map_err(with_key)?.into()
         }
-        // TOML has no null.
+        // TOML has no null, so an empty string or `unlimited` stands for it.
         Value::String(text) if text.is_empty() || text == UNLIMITED => Value::Null,
         Value::String(text) if key.ends_with("_s") => {
             units::seconds(&text).map_err(with_key)?.into()

@@ -28,14 +28,14 @@ pub(super) struct Project {
     pub(super) schedules: BTreeMap<String, Entry>,
     /// Keys that have no effect, with the reason.
     pub(super) ignored: BTreeMap<String, &'static str>,
-    /// Probable mistakes, with their place.
+    /// Probable mistakes, each with its position in the file.
     pub(super) warnings: Vec<String>,
 }
 
 const SET_BY_WORKERS: &str = "workers set it when they connect to /v1/work";
 const LOCAL_ONLY: &str = "it is an option of `wrangler dev`";
 
-/// Keys of wrangler.toml that have no equivalent among a queue's settings.
+/// Keys of wrangler.toml that have no equivalent among a queue's settings, each with the reason to print.
 const PRODUCER_IGNORED: &[(&str, &str)] = &[
     ("binding", "programs refer to queues by name"),
     (
@@ -142,7 +142,8 @@ impl Project {
         Ok(())
     }
 
-    /// Other tools may share the file, so an unknown section is not an error.
+    /// Records an unknown section as ignored, and warns if it looks misspelled. It is not an error, because other tools
+    /// may share the file.
     fn ignore_section(&mut self, name: &str, position: &str) {
         let reason = match name {
             "env" => "pass --env NAME to apply [env.NAME] instead of the top level",
@@ -183,7 +184,8 @@ impl Project {
         Ok(())
     }
 
-    /// Keys that begin with a capital are SQS attributes. The others are those of a consumer.
+    /// Adds a `[[queues.sqs]]` table. Keys that begin with a capital are SQS attributes; the others are the same as in
+    /// `[[queues.consumers]]`.
     fn add_sqs_queue(&mut self, mut entry: Entry) -> Result<(), Failure> {
         let name = take_queue_name(&mut entry, "queue")?;
         if self.queues.contains_key(&name) {
@@ -235,7 +237,8 @@ impl Project {
         Ok(())
     }
 
-    /// The `dead_letter_queue` that the file sets for each queue. Includes the queues that it mentions only there.
+    /// Maps each queue to the `dead_letter_queue` that the file sets for it. The result also has entries for queues
+    /// that the file names only as a dead-letter queue.
     pub(super) fn dead_letter_targets(&self) -> BTreeMap<String, Option<Option<String>>> {
         let mut targets = BTreeMap::new();
         for (name, entry) in &self.queues {

@@ -1,4 +1,8 @@
 //! `trellis apply`: declarative configuration of queues and schedules.
+//!
+//! A *project file* in TOML declares the desired queues and schedules. It also accepts the queue tables of Cloudflare's
+//! wrangler.toml. The command first compares each declaration with the cluster and validates the resulting [`Step`]s,
+//! and only then applies them: queues first, then schedules. It deletes nothing that the file omits.
 
 mod consumer;
 mod file;
@@ -27,7 +31,7 @@ use crate::{
 use file::Project;
 use step::{Change, Step};
 
-/// Far larger than any real project file.
+/// The size limit of a project file, which is far larger than any real one.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Arguments of `trellis apply`.
@@ -113,7 +117,7 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
             "stopped after {done} of {changes} changes (run again to continue)"
         ))
     });
-    // Also after a failure: the report has the only copy of new secrets.
+    // The JSON report is printed even after a failure, because it has the only copy of new secrets.
     if args.common.json {
         queues.sort_by(|first, second| first.name.cmp(&second.name));
         let mut report = json!({

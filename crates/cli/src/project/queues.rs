@@ -30,7 +30,7 @@ pub(super) fn plan(
 ) -> Result<(Vec<Step>, Vec<String>), Failure> {
     let (mut steps, mut warnings) = (Vec::new(), Vec::new());
     let order = dead_letter_order(client, &project.dead_letter_targets()).map_err(|error| {
-        // The error starts with the queue whose chain is invalid.
+        // The error message starts with the name of the queue whose chain is invalid.
         let name = error
             .failure
             .message
@@ -81,7 +81,8 @@ fn plan_queue(
     Ok((step, Some(impact)))
 }
 
-/// Adds the place in the file. A queue that is not declared there is located where it is named as a dead-letter queue.
+/// Prefixes an error with the queue's position in the file. For a queue that is not declared, that is where it is named
+/// as a dead-letter queue.
 fn locate(project: &Project, name: &str, error: ClientError) -> Failure {
     if let Some(entry) = project.queues.get(name) {
         return entry.location.locate(&format!("queue {name}"), error);
@@ -99,7 +100,7 @@ fn locate(project: &Project, name: &str, error: ClientError) -> Failure {
     }
 }
 
-/// A queue in the form of [`Project::queues`]; null for a plain tube.
+/// Converts a queue to the form of [`Project::queues`], for comparison. It is null for a plain tube.
 fn to_file_form(queue: Queue) -> Value {
     let mut settings = all_settings(&queue);
     if let Value::Object(fields) = &mut settings {
@@ -120,7 +121,7 @@ fn to_file_form(queue: Queue) -> Value {
     settings
 }
 
-/// The file's values for the keys that the step changes.
+/// Builds the request from the file's values for the keys that the step changes.
 fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, ClientError> {
     let mut settings = project
         .queues
@@ -131,11 +132,11 @@ fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, Cli
         .get("concurrency")
         .filter(|value| value.is_number())
         .cloned();
-    // The conversion to an SQS queue changes the settings that a request omits.
+    // Converting a queue for SQS changes settings that the request omits, so then all the file's settings are sent.
     let sends_all = step.settings.contains_key("sqs");
     settings.retain(|key, _| step.settings.contains_key(key) || (sends_all && key != CONSUMER));
     let mut consumer = settings.remove(CONSUMER);
-    // Otherwise, adding or removing a webhook could change the limit that the file declares.
+    // The consumer repeats the file's concurrency limit, which adding or removing a webhook could otherwise change.
     if let (Some(consumer), Some(concurrency)) = (&mut consumer, concurrency) {
         consumer["concurrency"] = concurrency;
     }
@@ -151,7 +152,8 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
     if step.change == Change::Created {
         let mut settings = settings.clone();
         if !project.queues.contains_key(&step.name) {
-            // An implicit dead-letter queue keeps messages that fail again.
+            // The file names this queue only as a dead-letter queue. It buries messages that fail again instead of
+            // dropping them.
             settings.exhausted = Some(Exhausted::Bury);
             settings.sqs = project.has_sqs_source(&step.name).then(Default::default);
         }
@@ -178,7 +180,8 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
             false => error.into_write_failure(),
         })?;
         step.secret = response.parse()?.secret;
-        // Setting a webhook gives an unlimited queue a default concurrency.
+        // Setting a webhook gives an unlimited queue a default concurrency. Remove that if the file declares
+        // `unlimited`.
         let declared = project
             .queues
             .get(&step.name)
@@ -188,7 +191,8 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
                 concurrency: Some(None),
                 ..ChangedSettings::default()
             };
-            // Not an error, because the report has the only copy of the secret.
+            // This is only a warning, because an error would lose the step's report, which has the only copy of the
+            // secret.
             if let Err(error) = client.call(&PatchQueue::request(name, settings)) {
                 let (name, reason) = (&step.name, error.failure.message);
                 notice(&format!(

@@ -24,7 +24,7 @@ use crate::{
     preflight::{parse_body, preview},
 };
 
-/// A schedule with the URL of its own queue, for comparison with the file.
+/// An existing schedule, with the URL of its webhook queue, for comparison with the file.
 #[derive(Serialize)]
 struct CurrentSchedule {
     #[serde(flatten)]
@@ -32,7 +32,7 @@ struct CurrentSchedule {
     url: Option<String>,
 }
 
-/// Encodes the fields of the file, with the current values of those that it omits: a PUT would reset them.
+/// Encodes the file's fields as JSON, with the current values of those that it omits, because a PUT would reset them.
 fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json::Result<String> {
     // Raw values preserve numbers of any length in the current body.
     let mut merged = BTreeMap::new();
@@ -95,14 +95,14 @@ pub(super) fn plan(
                 desired.retain(|_, value| !value.is_null());
             }
         }
-        // The file may create the queue; `check_target` decides.
+        // The file may create the queue. `check_target` verifies that below.
         Err(error) if error.has_code(Code::QueueNotFound) => {}
         // A one-time schedule may stay in the file after its time has passed.
         Err(error) if error.has_code(Code::BadSchedule) && error.field() == Some("at") => {
             let mut step = Step::diff(name, Map::new(), &json!({}));
             let reason = "its time is in the past";
             step.skipped = Some(reason);
-            // A schedule that has had its run needs no attention.
+            // There is no warning if the cluster has a one-time schedule of this name that has already run.
             if current.is_none_or(|existing| {
                 existing.at.is_none() || existing.paused || !existing.next.is_empty()
             }) {

@@ -1,4 +1,4 @@
-//! TOML tables as JSON values that remember their line, for error messages.
+//! Converts TOML tables to JSON values and records the line of each key, for error messages.
 
 use std::{collections::BTreeMap, fmt::Display};
 
@@ -19,7 +19,7 @@ pub(super) struct Source<'a> {
     line_ends: Vec<usize>,
 }
 
-/// Where a queue or schedule is declared.
+/// The position in the file at which a queue or schedule is declared.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Location {
     path: String,
@@ -73,7 +73,7 @@ impl<'a> Source<'a> {
         self.line_ends.partition_point(|end| *end < offset) + 1
     }
 
-    /// `project.toml: line 7`
+    /// Formats a byte offset as `project.toml: line 7`.
     pub(super) fn position(&self, offset: usize) -> String {
         format!("{}: line {}", self.path, self.line(offset))
     }
@@ -91,7 +91,7 @@ impl<'a> Source<'a> {
         table.ok_or_else(|| self.invalid(value.span().start, format!("{name} must be a table")))
     }
 
-    /// The tables of `[[name]]`.
+    /// Converts the tables of `[[name]]`.
     pub(super) fn entries(
         &self,
         name: &str,
@@ -121,7 +121,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Datetimes become strings. `None` for a number that JSON or TOML cannot represent.
+/// Converts a TOML value to JSON. Datetimes become strings. Returns `None` if it contains a number that is out of range
+/// or not finite.
 fn to_json(value: &DeValue<'_>) -> Option<Value> {
     Some(match value {
         DeValue::String(text) => text.to_string().into(),
@@ -147,7 +148,7 @@ fn to_json(value: &DeValue<'_>) -> Option<Value> {
 }
 
 impl Location {
-    /// The file and the line of `key`, or of the table if it has no such key. `rate.starts` counts as `rate`.
+    /// Formats the file and the line of `key`, or of the table if it has no such key. `rate.starts` counts as `rate`.
     pub(super) fn position(&self, key: &str) -> String {
         let mut lines = key.split('.').filter_map(|part| self.keys.get(part));
         format!("{}: line {}", self.path, lines.next().unwrap_or(&self.line))
@@ -157,7 +158,8 @@ impl Location {
         Failure::new(Exit::Usage, format!("{}: {reason}", self.position(key)))
     }
 
-    /// Prefixes a refusal with the place of its field and with `subject`.
+    /// Prefixes an API error with the position of its field and with `subject`. Transient errors and those without an
+    /// API code are left unchanged.
     pub(super) fn locate(&self, subject: &str, error: ClientError) -> Failure {
         if error.code().is_none() || error.is_transient() {
             return error.failure;
@@ -173,7 +175,7 @@ impl Location {
 }
 
 impl Entry {
-    /// Removes a required string.
+    /// Removes and returns the value of `key`, which must be a nonempty string.
     pub(super) fn take_name(&mut self, key: &str) -> Result<String, Failure> {
         match self.fields.remove(key) {
             Some(Value::String(name)) if !name.is_empty() => Ok(name),
@@ -184,7 +186,7 @@ impl Entry {
         }
     }
 
-    /// Gives a key its name in the API.
+    /// Renames the key `alias` to `name`, its name in the API. Fails if the table has both.
     pub(super) fn rename(&mut self, alias: &str, name: &str) -> Result<(), Failure> {
         let Some(value) = self.fields.remove(alias) else {
             return Ok(());

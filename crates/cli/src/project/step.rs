@@ -47,7 +47,8 @@ pub(super) enum Change {
 /// Whether applying `desired` would change the value of `key`.
 fn differs(key: &str, desired: &Value, current: &Value) -> bool {
     match (key, desired) {
-        // The omitted parts of these keep their values. Everything else is replaced as a whole.
+        // A queue without SQS settings always changes if the file declares it for SQS. For the three objects below,
+        // omitted parts keep their values. Everything else is replaced as a whole.
         (SQS, _) if current.is_null() => true,
         ("per_key" | CONSUMER | SQS, Value::Object(parts)) => {
             parts.iter().any(|(name, part)| *part != current[name])
@@ -57,7 +58,7 @@ fn differs(key: &str, desired: &Value, current: &Value) -> bool {
 }
 
 impl Step {
-    /// `current` is null if the queue or schedule does not exist.
+    /// Compares the desired settings with `current`, which is null if the queue or schedule does not exist.
     pub(super) fn diff(name: &str, desired: Map<String, Value>, current: &Value) -> Self {
         let settings = desired
             .into_iter()
@@ -84,7 +85,7 @@ impl Step {
         }
     }
 
-    /// Reports end up in CI logs, and header values are often credentials.
+    /// Masks the values of webhook headers, because they are often credentials and reports end up in CI logs.
     pub(super) fn hide_header_values(&mut self) {
         let changes = self.settings.get_mut(CONSUMER).into_iter();
         for consumer in changes.flat_map(|change| [&mut change.before, &mut change.after]) {

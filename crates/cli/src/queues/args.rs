@@ -455,7 +455,8 @@ impl ErrorArgs {
 
 impl FilterArgs {
     pub(super) fn state(&self) -> Option<MessageState> {
-        // Otherwise purging a cause would delete pending retries, and miss the dead-letter queue.
+        // A filter by error defaults to dead messages. Otherwise purging a cause would delete pending retries and miss
+        // the dead-letter queue.
         let by_error = (!self.errors.conditions().is_empty()).then_some(State::Dead);
         self.state.or(by_error).map(Into::into)
     }

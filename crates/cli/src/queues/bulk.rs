@@ -33,14 +33,14 @@ pub(crate) struct BulkAction<'a> {
     verb: Verb,
     /// The queue that receives moved messages.
     target: Option<&'a str>,
-    /// `delete 3 messages of emails`
+    /// The verb before the count, as in `delete 3 messages of emails`. `suffix` follows the queue's name.
     prefix: &'static str,
     suffix: &'a str,
-    /// `deleted: 3 messages`
+    /// The verb in the report, as in `deleted: 3 messages`.
     past_tense: &'static str,
 }
 
-/// `trellis queues retry`
+/// The action of `trellis queues retry`.
 pub(crate) const RETRY: BulkAction = BulkAction {
     verb: Verb::Retry,
     target: None,
@@ -49,7 +49,7 @@ pub(crate) const RETRY: BulkAction = BulkAction {
     past_tense: "retried",
 };
 
-/// `trellis queues redrive`
+/// The action of `trellis queues redrive`.
 pub(crate) const REDRIVE: BulkAction = BulkAction {
     verb: Verb::Redrive,
     target: None,
@@ -58,7 +58,7 @@ pub(crate) const REDRIVE: BulkAction = BulkAction {
     past_tense: "returned",
 };
 
-/// `trellis queues purge`
+/// The action of `trellis queues purge`.
 pub(crate) const PURGE: BulkAction = BulkAction {
     verb: Verb::Delete,
     target: None,
@@ -67,7 +67,7 @@ pub(crate) const PURGE: BulkAction = BulkAction {
     past_tense: "deleted",
 };
 
-/// `trellis queues purge` and `trellis tubes clear`
+/// Runs `trellis queues purge` or `trellis tubes clear`.
 pub fn purge(
     queue: &str,
     ids: &[String],
@@ -78,7 +78,7 @@ pub fn purge(
     PURGE.apply(queue, ids, selection_for(filter)?, confirm, common)
 }
 
-/// `trellis queues move`
+/// Runs `trellis queues move`.
 pub(super) fn move_to(
     queue: &str,
     target: &str,
@@ -90,7 +90,7 @@ pub(super) fn move_to(
     if queue == target {
         return Err(Failure::new(Exit::Usage, "--to must name another queue"));
     }
-    // The cluster would create a plain tube for a mistyped name.
+    // Check that the target exists, because the cluster would create a plain tube for a mistyped name.
     match common.connect()?.queue(target) {
         Ok(None) => return Err(ClientError::from(Problem::no_queue(target)).into()),
         // A token may send to a queue that it cannot read.
@@ -116,7 +116,7 @@ fn selection_for(filter: &FilterArgs) -> Result<NewSelection, Failure> {
     })
 }
 
-/// The error of an action that takes several requests.
+/// Adds the progress so far to the error of an action that takes several requests.
 fn partial_failure(error: ClientError, done: u64, total: u64) -> Failure {
     match done > 0 || error.is_uncertain() {
         true => error.failure.context(format!(
@@ -136,7 +136,7 @@ pub(super) fn select_all(state: Option<MessageState>) -> NewSelection {
 }
 
 impl BulkAction<'_> {
-    /// `trellis queues retry` and `redrive`
+    /// Runs `trellis queues retry` or `redrive`.
     pub(super) fn apply_to_dead(
         self,
         queue: &str,
@@ -197,7 +197,8 @@ impl BulkAction<'_> {
             ]
             .map(Some),
         };
-        // The lists are in order of priority, so the oldest message of a key may come last.
+        // The lists are in order of priority, so the oldest message of a key may come last. If a redrive finds messages
+        // with keys, it therefore reads all pages and sorts them by when they became dead letters.
         let (mut found, mut has_keys) = (Vec::new(), false);
         for &state in states {
             let mut query = MessageQuery {
@@ -287,7 +288,7 @@ impl BulkAction<'_> {
         Ok(())
     }
 
-    /// Shows which of the named messages the action would change. Only reads.
+    /// Shows which of the messages in `ids` the action would change, without changing them.
     fn preview(self, queue: &str, ids: &[String], common: &CommonArgs) -> Result<(), Failure> {
         if ids.len() > BULK_MESSAGES_MAX {
             let reason = format!(

@@ -1,4 +1,4 @@
-//! `trellis queues causes`
+//! The command `trellis queues causes`.
 
 use std::iter::once;
 

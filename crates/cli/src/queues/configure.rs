@@ -25,7 +25,7 @@ use crate::{
     sqs_attributes::SQS,
 };
 
-/// `trellis queues create`
+/// Runs `trellis queues create`.
 pub(crate) fn create(
     queue: &str,
     settings: &SettingsArgs,
@@ -36,7 +36,7 @@ pub(crate) fn create(
     Plan::check(&client, &[queue.to_owned()], settings, Mode::Create)?.run(confirm, common)
 }
 
-/// `trellis queues set`
+/// Runs `trellis queues set`.
 pub(crate) fn set(
     queue: &str,
     settings: &SettingsArgs,
@@ -185,7 +185,7 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// The output of a dry run.
+    /// Prints the changes that would be made.
     fn print_dry_run(&self, common: &CommonArgs) {
         if let Some(name) = self.dead_letter_queue
             && !common.json
@@ -213,7 +213,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// `created: max_retries 5`, `changed: max_retries 3 -> 5` or `unchanged`.
+    /// Describes a queue's change, as in `created: max_retries 5`, `changed: max_retries 3 -> 5` or `unchanged`.
     fn describe(&self, queue: &PlannedQueue, after: &Value) -> String {
         let (requested, is_new) = (json!(self.changes), queue.before.is_null());
         let before = &queue.before;
@@ -245,7 +245,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Returns the dead-letter queue if this call created it. It buries messages that fail again.
+    /// Creates the dead-letter queue if that is planned, and returns its name if this call created it. The new queue
+    /// buries messages that fail again.
     fn create_dead_letter_queue(&self) -> Result<Option<&'a str>, Failure> {
         let Some(name) = self.dead_letter_queue else {
             return Ok(None);
@@ -276,14 +277,16 @@ impl<'a> Plan<'a> {
         ))
     }
 
-    /// Handles a write that failed after the checks passed: removes an `unused` dead-letter queue and says what remains.
+    /// Builds the error for a write that failed after the checks passed. It first tries to delete a newly created
+    /// dead-letter queue that is still `unused`. The error says which changes remain.
     fn on_write_failed(&self, error: ClientError, done: usize, unused: Option<&str>) -> Failure {
         let name = &self.queues[done].name;
         let mut failure = match error.has_code(Code::Conflict) && self.only_new {
             true => already_exists_error(name),
             false => error.into_write_failure().context(name),
         };
-        // Safe even if the write took effect: the cluster does not delete a queue that is in use or has messages.
+        // Deleting is safe even if the write took effect, because the cluster does not delete a queue that is in use or
+        // has messages.
         if let Some(unused) = unused
             && !queue_name(unused)
                 .is_ok_and(|name| self.client.call(&DeleteQueue::request(name, ())).is_ok())

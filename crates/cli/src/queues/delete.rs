@@ -1,4 +1,4 @@
-//! `trellis queues delete`
+//! The command `trellis queues delete`.
 
 use trellis_api::{
     Code, Operation as _,
@@ -19,7 +19,7 @@ use crate::{
     output::{message_count, print},
 };
 
-/// How often a deletion with `--yes` restarts because new messages arrived.
+/// How many times a deletion with `--yes` restarts because new messages have arrived.
 const RETRIES_MAX: u64 = 5;
 
 pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Result<(), Failure> {
@@ -27,7 +27,7 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
     let show = ShowQueue::request(name.clone(), ());
     let mut queue = client.call(&show)?.parse()?;
     let mut selection = None;
-    // Selected before the prompt, so that only the messages that the operator confirms are deleted.
+    // The messages are selected before the prompt, so that only those that the operator confirms are deleted.
     if backlog(&queue) > 0 && queue.managed && !confirm.dry_run {
         selection = Some(select(&client, &name)?);
         queue = client.call(&show)?.parse()?;
@@ -92,7 +92,8 @@ fn select(client: &Client, name: &TubeName) -> Result<String, Failure> {
     Ok(client.call(&select)?.parse()?.selection)
 }
 
-/// Returns the number of messages that were deleted with the queue.
+/// Deletes a queue with the selected messages, and returns their number. If new messages arrive, it selects again up to
+/// `retries` times.
 fn delete_with_messages(
     client: &Client,
     name: &TubeName,

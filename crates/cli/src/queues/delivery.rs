@@ -13,7 +13,7 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// `trellis queues pull`: prints the lease and the body of each message.
+/// Runs `trellis queues pull`, which prints the lease ID and the body of each message.
 pub(super) fn pull(
     queue: &str,
     pull: Pull,
@@ -31,7 +31,7 @@ pub(super) fn pull(
     })
 }
 
-/// `trellis queues ack`
+/// Runs `trellis queues ack`.
 pub(super) fn ack(queue: &str, leases: &[String], common: &CommonArgs) -> Result<(), Failure> {
     let outcomes = Settle {
         ack: leases.iter().cloned().map(Lease).collect(),
@@ -40,7 +40,7 @@ pub(super) fn ack(queue: &str, leases: &[String], common: &CommonArgs) -> Result
     settle(queue, outcomes, common)
 }
 
-/// `trellis queues fail`
+/// Runs `trellis queues fail`.
 pub(super) fn fail(
     queue: &str,
     leases: &[String],
@@ -60,7 +60,7 @@ pub(super) fn fail(
     settle(queue, outcomes, common)
 }
 
-/// Fails if any settlement did not take effect.
+/// Sends the settlements, and fails if any of them did not take effect.
 fn settle(queue: &str, outcomes: Settle, common: &CommonArgs) -> Result<(), Failure> {
     let response = common
         .connect()?

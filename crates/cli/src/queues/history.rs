@@ -29,10 +29,10 @@ use crate::{
     },
 };
 
-/// After this time, a search prints what it has and a cursor.
+/// After this time, a search prints the results so far and a cursor.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whether the argument of `queues show` is a message. The name of an existing queue takes precedence.
+/// Whether the argument of `queues show` is a message ID. The name of an existing queue takes precedence.
 pub(super) fn is_message(name: &str, common: &CommonArgs) -> Result<bool, Failure> {
     if parse_id("id", name).is_err() {
         return Ok(false);
@@ -43,7 +43,7 @@ pub(super) fn is_message(name: &str, common: &CommonArgs) -> Result<bool, Failur
     }
 }
 
-/// `trellis queues show ID`
+/// Runs `trellis queues show ID`.
 pub(super) fn show(id: &str, common: &CommonArgs) -> Result<(), Failure> {
     let request = ShowTimeline::request(id.to_owned(), ());
     common.print(&common.connect()?.call(&request)?, format_timeline)
@@ -136,7 +136,7 @@ fn attempt_row(attempt: &Attempt) -> [String; 6] {
     ]
 }
 
-/// `trellis queues search`: follows the server's pages until it has `--limit` messages.
+/// Runs `trellis queues search`, which follows the server's pages until it has `--limit` messages or the time is up.
 pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
     let (client, queue) = (args.common.connect()?, queue_name(&args.queue)?);
     let id = args.id.as_deref().map(|id| parse_id("id", id)).transpose();
@@ -177,7 +177,7 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
         query.list.cursor = page.next;
     };
     if args.common.json {
-        // Not through a `Value`, which would round the long numbers in a body.
+        // The results are serialized directly, because a `Value` would round long numbers in a body.
         print(&(serde_json::to_string(&results).unwrap_or_default() + "\n"));
         return Ok(());
     }
@@ -200,14 +200,14 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `trellis queues resend`
+/// Runs `trellis queues resend`.
 pub(super) fn resend(
     queue: &str,
     id: &str,
     key: Option<String>,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
-    // With a key, the client can fail over without sending two copies.
+    // With an idempotency key, the client can fail over without sending two copies.
     let key = key.unwrap_or_else(|| format!("resend-{:032x}", rand::random::<u128>()));
     let request = ResendMessage::request((queue_name(queue)?, id.to_owned()), ());
     let response = common.connect()?.call_with_key(&request, Some(&key))?;

@@ -12,9 +12,9 @@ use rustix::fs::{FileType, fstat};
 
 /// Input that ends within this time of its first byte forms one block, which is validated before any of it is sent.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
-/// How long later lines are collected.
+/// How long lines are collected for each block after the first.
 const WAIT: Duration = Duration::from_millis(100);
-/// Bounds the memory for a fast pipe.
+/// A block from a pipe ends at this size, which bounds the memory for a fast producer.
 const BLOCK_BYTES_MAX: usize = 256 << 20;
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -52,11 +52,11 @@ impl StdinBlocks {
         }
     }
 
-    /// The next block. It is empty if no line was completed for a while.
+    /// Reads the next block. It is empty if no line was completed within the waiting time.
     pub(super) fn next_block(&mut self) -> io::Result<Vec<u8>> {
         let mut started = None;
         loop {
-            // UTF-16 cannot be split at a line-feed byte.
+            // A regular file is read as one block. So is UTF-16, which cannot be split at a line-feed byte.
             let reads_to_end =
                 self.is_file || matches!(self.pending[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
             let remaining = self

@@ -23,7 +23,7 @@ use crate::{
 /// The number of characters of a body that a table shows.
 const EXCERPT_CHARS: usize = 60;
 
-/// `trellis queues messages` and `trellis tubes jobs`
+/// Runs `trellis queues messages` or `trellis tubes jobs`.
 pub fn list(
     queue: &str,
     filter: &FilterArgs,
@@ -53,7 +53,7 @@ pub fn list(
     Ok(())
 }
 
-/// `trellis queues dead-letters`
+/// Runs `trellis queues dead-letters`.
 pub(super) fn dead_letters(
     queue: &str,
     errors: &ErrorArgs,
@@ -86,7 +86,7 @@ fn page_query(page: &PageArgs) -> MessageQuery {
     }
 }
 
-/// Returns `None` for an empty last page.
+/// Formats a page and the cursor of the next one. Returns `None` for an empty last page.
 fn format_page(page: &Messages, table: fn(&[Message]) -> String) -> Option<String> {
     let text = table(&page.messages);
     match &page.next {
@@ -168,7 +168,7 @@ fn dead_letter_table(messages: &[Message]) -> String {
                 value_text(&json!(died.reason)),
                 died.failures,
             ),
-            // A beanstalkd client buried it.
+            // The message has no dead-letter details, as when a beanstalkd client buried it.
             None => ("-".to_owned(), "buried".to_owned(), message.failures),
         };
         [

@@ -1,4 +1,4 @@
-//! `trellis queues …`, and the `trellis tubes` commands that handle jobs.
+//! The `trellis queues` commands, and the `trellis tubes` commands that handle jobs.
 
 mod args;
 mod bulk;
@@ -25,7 +25,7 @@ pub use overview::backlog;
 
 use crate::exit::Failure;
 
-/// `trellis queues …`
+/// Runs a subcommand of `trellis queues`.
 pub fn run(command: QueuesCommand) -> Result<(), Failure> {
     match command {
         QueuesCommand::Create {

@@ -67,11 +67,11 @@ pub fn backlog(queue: &Queue) -> u64 {
     queue.ready + queue.delayed + queue.in_flight + queue.buried
 }
 
-/// `trellis queues list`
+/// Runs `trellis queues list`.
 pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
     if common.json {
-        // Untyped, to keep the fields of later releases.
+        // The queues stay untyped, to keep the fields of later releases.
         let mut queues: Vec<Value> = read_pages(&client, prefix)?;
         queues.retain(|queue| queue["managed"] == true);
         print(&format!("{:#}\n", json!({ "queues": queues })));
@@ -123,7 +123,7 @@ fn format_status(status: &QueueStatus) -> String {
     format!("{}: {}", status_name(status), one_line(&status.detail))
 }
 
-/// `trellis queues stats`
+/// Runs `trellis queues stats`.
 pub(super) fn stats(queue: &str, common: &CommonArgs) -> Result<(), Failure> {
     let response = common
         .connect()?
@@ -145,7 +145,7 @@ fn format_stats(stats: Stats) -> String {
         text += &format!(", oldest age {age} s");
     }
     text += &format!(", waiting {}", queue.waiting);
-    // The status describes a pause, but earlier releases send none.
+    // The status normally describes a pause, but earlier releases send no status.
     if queue.status.is_none() && queue.pause_left_s > 0 {
         text += &format!(", pause left {} s", queue.pause_left_s);
     }
@@ -205,7 +205,7 @@ fn format_stats(stats: Stats) -> String {
     text
 }
 
-/// `trellis queues pause`
+/// Runs `trellis queues pause`.
 pub(super) fn pause(pattern: &str, for_s: Option<u32>, args: &ApiArgs) -> Result<(), Failure> {
     let client = args.connect()?;
     let end = match for_s {
@@ -221,7 +221,7 @@ pub(super) fn pause(pattern: &str, for_s: Option<u32>, args: &ApiArgs) -> Result
     Ok(())
 }
 
-/// `trellis queues resume`
+/// Runs `trellis queues resume`.
 pub(super) fn resume(pattern: &str, args: &ApiArgs) -> Result<(), Failure> {
     let client = args.connect()?;
     for queue in expand_pattern(&client, pattern)? {

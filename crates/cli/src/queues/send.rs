@@ -1,4 +1,4 @@
-//! `trellis queues send`
+//! The command `trellis queues send`.
 
 use std::{
     collections::BTreeMap,
@@ -36,11 +36,11 @@ use crate::{
 struct Body<'a> {
     line: usize,
     bytes: &'a [u8],
-    /// The same without surrounding whitespace; `None` with `--raw`.
+    /// The body as JSON without surrounding whitespace. It is `None` with `--raw`.
     json: Option<&'a RawValue>,
 }
 
-/// `trellis queues send`
+/// Runs `trellis queues send`.
 pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
     let mut sender = Sender::new(args)?;
     if args.lines {
@@ -111,7 +111,7 @@ impl<'a> Body<'a> {
     }
 }
 
-/// Validates a block whose first line has the number `first`.
+/// Parses and validates the nonempty lines of a block, whose first line has the number `first`.
 fn parse_lines(text: &str, first: usize) -> Result<Vec<Body<'_>>, Failure> {
     let lines = (first..)
         .zip(text.lines())
@@ -123,7 +123,7 @@ fn parse_lines(text: &str, first: usize) -> Result<Vec<Body<'_>>, Failure> {
     bodies.collect()
 }
 
-/// How many of these fit into one request, at least one.
+/// How many bodies from the start of `bodies` fit into one request. It is at least one.
 fn batch_len(bodies: &[Body<'_>]) -> usize {
     let mut bytes = 0;
     let fit = bodies
@@ -152,7 +152,8 @@ impl<'a> Sender<'a> {
             labels: parse_labels(&args.labels)?,
             client: args.common.connect()?,
             queue: queue_name(&args.queue)?,
-            // A repeated request must be identical, whichever release sends or receives it.
+            // With an idempotency key, JSON is sent trimmed as in earlier releases, because a repeated request must be
+            // identical whichever release sends or receives it.
             keeps_whitespace: args.raw || args.idempotency_key.is_none(),
         })
     }
@@ -190,7 +191,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Sends a block in batches. An error accounts for every line, so that the user can send the rest.
+    /// Sends a block in batches. An error states which lines were sent, so that the user can send the rest.
     fn send_block(
         &mut self,
         bodies: &[Body<'_>],

@@ -1,4 +1,4 @@
-//! `trellis queues stats --range`
+//! The command `trellis queues stats --range`.
 
 use trellis_api::{
     Operation as _,
@@ -14,7 +14,7 @@ pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(),
     common.print(&common.connect()?.call(&request)?, format_series)
 }
 
-/// Omits idle steps, since a week has 168 steps.
+/// Formats the series as a table. Steps without events are omitted, because a week has 168 steps.
 fn format_series(series: Series) -> String {
     let row = |first: &str, counts: [u64; 6]| -> [String; 7] {
         std::array::from_fn(|column| match column {

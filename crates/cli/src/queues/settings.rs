@@ -117,7 +117,7 @@ impl SettingsArgs {
         for (name, value) in &self.sqs_attribute {
             let invalid = |detail| Problem::malformed("sqs", detail);
             let translate = |queue: &String| sqs_attributes::translate(queue, name, &json!(value));
-            // Each queue is checked, but the result is the same for all.
+            // The translation validates the attribute against each queue's name, but its result is the same for all.
             let translated: Result<Vec<_>, _> = queues.iter().map(translate).collect();
             let translated = translated.map_err(invalid)?.pop().unwrap_or_default();
             sqs_attributes::merge(&mut settings, name, translated).map_err(invalid)?;
@@ -125,7 +125,7 @@ impl SettingsArgs {
         parse_body(&Value::from(settings).to_string())
     }
 
-    /// Without the SQS attributes.
+    /// The settings that the flags specify, apart from `--sqs-attribute`.
     fn native_changes(&self) -> Result<ChangedSettings, ClientError> {
         let Self {
             max_retries,
@@ -187,7 +187,7 @@ impl SettingsArgs {
     }
 }
 
-/// An overflow is reported like other out-of-range settings, not as a usage error.
+/// Converts a limit to `u32`. An overflow is reported like other out-of-range settings, not as a usage error.
 fn narrow_to_u32(name: &str, flag: Option<Limit<u64>>) -> Result<Option<Limit<u32>>, Problem> {
     let convert = |value: u64| {
         u32::try_from(value).map_err(|_| {
@@ -215,7 +215,7 @@ pub(super) fn retry_summary(settings: &Settings) -> String {
         retry_delay_max_s,
         dead_letter_queue,
         exhausted,
-        // These appear only in `format_settings`.
+        // The summary omits the remaining settings, which `format_settings` shows.
         processing_timeout_s: _,
         retention_s: _,
         max_messages: _,
@@ -257,7 +257,7 @@ pub(super) fn retry_summary(settings: &Settings) -> String {
     }
 }
 
-/// `5s, 10s and 20s`.
+/// Lists the first retry delays, as in `5s, 10s and 20s`.
 fn format_delays(retries: Option<u64>, delay: u64, longest: u64) -> String {
     let shown = retries.unwrap_or(u64::MAX).min(DELAYS_SHOWN);
     let nth_delay = |n| delay.saturating_mul(1_u64 << n).min(longest);

@@ -1,4 +1,4 @@
-//! `trellis queues workers`
+//! The command `trellis queues workers`.
 
 use std::iter::once;
 
@@ -15,7 +15,7 @@ use crate::{
     output::{format_milliseconds, one_line, table::align_columns, value_text},
 };
 
-/// The most messages that are named in a row.
+/// The maximum number of message IDs in a worker's row.
 const MESSAGES_SHOWN: usize = 3;
 
 pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Result<(), Failure> {
@@ -73,7 +73,7 @@ fn row(active: &ActiveWorker) -> [String; 8] {
     ]
 }
 
-/// `mailer-1 at 10.0.0.5, token mail`
+/// Describes a worker, as in `mailer-1 at 10.0.0.5, token mail`.
 pub(super) fn describe_worker(worker: &Worker) -> String {
     let address = match (worker.protocol, worker.address.as_str()) {
         (Protocol::Webhook, host) => format!("webhook {host}"),

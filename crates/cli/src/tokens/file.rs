@@ -18,7 +18,7 @@ pub(super) struct Entry {
     pub(super) rights: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) until: Option<String>,
-    /// From the header to the end of the last value.
+    /// The table's bytes in the file, from its header to the end of its last value.
     #[serde(skip)]
     span: Range<usize>,
 }
@@ -35,7 +35,7 @@ impl<'a> TokenFile<'a> {
         let opened = File::options().read(true).write(is_writable).open(path);
         let mut file = opened.map_err(|error| failure(path, Exit::System, error))?;
         if is_writable {
-            // Without the lock, one of two concurrent revocations would be undone.
+            // Without the lock, one of two concurrent revocations could be undone.
             flock(&file, FlockOperation::LockExclusive)
                 .map_err(|error| failure(path, Exit::System, error))?;
         }
@@ -51,11 +51,12 @@ impl<'a> TokenFile<'a> {
         })
     }
 
-    /// Rewrites the file in place, which keeps its owner and mode and reaches containers that mount it.
+    /// Removes a token. The file is rewritten in place, which keeps its owner and mode, and is visible in containers
+    /// that mount it.
     pub(super) fn remove(self, id: &str) -> Result<(), Failure> {
         let text = remove_entry(&self.text, &self.entries, id)
             .map_err(|reason| failure(self.path, Exit::Failed, reason))?;
-        // Padded at first, so that the file is valid even if it is read before the truncation.
+        // The new text is padded to the old length, so that the file is valid even if it is read before the truncation.
         let padded = text.clone() + &"\n".repeat(self.text.len() - text.len());
         self.file
             .write_all_at(padded.as_bytes(), 0)
@@ -101,7 +102,7 @@ fn parse(text: &str) -> Result<Vec<Entry>, String> {
         .ok_or_else(|| "each [[token]] needs an id, a name and rights".to_owned())
 }
 
-/// The text without an entry. Other entries and comments stay as they are.
+/// Returns the text without the entry `id`. Other entries and comments are unchanged.
 fn remove_entry(text: &str, entries: &[Entry], id: &str) -> Result<String, String> {
     let mut text = text.to_owned();
     for entry in entries.iter().rev().filter(|entry| entry.id == id) {

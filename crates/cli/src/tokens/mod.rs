@@ -35,7 +35,7 @@ pub fn create(token: NewToken, common: &CommonArgs) -> Result<(), Failure> {
     })
 }
 
-/// A bearer token, or an access key as the environment variables that AWS clients read.
+/// Formats a bearer token, or an access key as the environment variables that AWS clients read.
 pub fn credentials_text(access_key_id: Option<&str>, secret: &str) -> String {
     match access_key_id {
         Some(id) => format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}\n"),
@@ -89,13 +89,14 @@ pub fn revoke(token: &str, file: Option<&Path>, common: &CommonArgs) -> Result<(
     Ok(())
 }
 
-/// The ID of the only one of the `(id, name)` pairs that matches.
+/// Returns the ID of the token whose ID or name is `wanted`, among `(id, name)` pairs. Fails if there is none, or the
+/// name is ambiguous.
 fn find_token_id(wanted: &str, tokens: Vec<(&str, &str)>, source: &str) -> Result<String, Failure> {
     if tokens.iter().any(|(id, _)| *id == wanted) {
         return Ok(wanted.to_owned());
     }
     let named = tokens.into_iter().filter(|(_, name)| *name == wanted);
-    // The argument is not repeated: it may be the secret token itself.
+    // The error does not repeat the argument, which may be the secret token itself.
     let reason = match &named.map(|(id, _)| id).collect::<Vec<_>>()[..] {
         [id] => return Ok((*id).to_owned()),
         [] => format!("no token in {source} has this ID or name"),

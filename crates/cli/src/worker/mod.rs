@@ -1,4 +1,9 @@
-//! `trellis worker`: runs a command for each message. The body is its standard input; its exit code is the outcome.
+//! `trellis worker`: runs a shell command for each message. The body is its standard input, and its exit code is the
+//! outcome.
+//!
+//! There is one thread for each queue and unit of `--concurrency`. It pulls a message with a long poll, renews the
+//! lease while the command runs, and then settles the message. Pulls and settlements are retried during an outage. If a
+//! thread gets a permanent error, the others finish their commands and the worker exits.
 
 mod process;
 mod retry;
@@ -33,12 +38,14 @@ use retry::call_with_retries;
 use script::{Outcome, Script};
 use shutdown::Shutdown;
 
-/// The lease is renewed while the command runs. If this machine fails, the message is redelivered after this time.
+/// The length of a message's lease, which is renewed while the command runs. If this machine fails, the message is
+/// redelivered after this time.
 const LEASE_SECONDS: u32 = 60;
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_SECONDS as u64 / 3);
 /// The long-poll time, which bounds how long an idle worker takes to shut down.
 const WAIT_SECONDS: u32 = 5;
-/// Longer than the long poll, but short enough to settle on another node before the lease expires.
+/// How long to wait for a node's response. It is longer than the long poll, but short enough to settle on another node
+/// before the lease expires.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of `trellis worker`.
@@ -106,7 +113,7 @@ pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
         })
         .collect();
     drop(sender);
-    // The worker must continue if standard error is closed.
+    // A write error is ignored, because the worker must continue if standard error is closed.
     let _ = writeln!(
         io::stderr(),
         "processing messages from {}; stop with SIGTERM or Ctrl-C",
@@ -123,7 +130,7 @@ pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
     failures.try_recv().map_or(Ok(()), Err)
 }
 
-/// The name is sent as an HTTP header.
+/// Validates `--name`, which is sent as an HTTP header.
 fn worker_name(text: &str) -> Result<String, String> {
     let max = limits::WORKER_TEXT_BYTES_MAX;
     let is_printable = text.bytes().all(|byte| (b' '..=b'~').contains(&byte));
@@ -139,13 +146,13 @@ fn default_name() -> String {
     format!("{host}:{}", std::process::id())
 }
 
-/// Fails if the queue does not exist or no node responds.
+/// Checks a queue at startup. Fails if it does not exist or no node responds.
 fn check_queue(cluster: &Client, name: &str) -> Result<TubeName, ClientError> {
     let name = parse_queue("queue", name)?;
     match cluster.call(&ShowQueue::request(name.clone(), ())) {
         // A consume-only token cannot read the queue. The first pull checks that it exists.
         Err(error) if error.has_code(Code::NotAllowed) => Ok(name),
-        // Something responds at this address, so it is probably right and the outage temporary.
+        // A node or proxy responded, so the address is probably right and the outage temporary.
         Err(error) if error.is_transient() && error.failure.exit != Exit::Unreachable => Ok(name),
         result => result.map(|_| name),
     }
@@ -182,8 +189,8 @@ impl Worker {
         let call =
             |key| call_with_retries(&self.cluster, &request, key, || self.shutdown.is_draining());
         let response = match call(Some(&key)) {
-            // A full cluster cannot store keys, and only workers free memory. If this response is lost, the message
-            // waits until its lease expires.
+            // A cluster whose memory is full cannot store idempotency keys, but workers must continue in order to free
+            // memory. If the response to this pull without a key is lost, the message waits until its lease expires.
             Err(error) if error.has_code(Code::MemoryFull) => call(None)?,
             result => result?,
         };
@@ -228,7 +235,8 @@ impl Worker {
                 });
             }
         }
-        // Retried even during shutdown, so that finished work is not repeated. Settling is idempotent.
+        // The settlement is retried even during shutdown, so that finished work is not repeated. Settling is
+        // idempotent.
         let request = SettleMessages::request(self.queue.clone(), settle);
         call_with_retries(&self.cluster, &request, None, || false)?;
         Ok(())

@@ -1,4 +1,4 @@
-//! A command's process group, which ends with the worker.
+//! Runs a command in its own process group. A watchdog process kills the group if the worker dies.
 
 use std::{
     io::{self, Write as _},
@@ -12,8 +12,9 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Reads a process group ID, and kills that group when standard input closes. The kernel closes it however the worker
-/// ends. A parent-death signal would reach only the shell, not the programs that it has started.
+/// The watchdog's shell script. It reads a process group ID, and kills that group when its standard input closes, which
+/// the kernel does however the worker ends. A parent-death signal would reach only the command's shell, not the
+/// programs that it has started.
 const WATCHDOG: &str =
     r#"trap '' HUP INT TERM; read group || exit; read rest; kill -s KILL -- "-$group""#;
 
@@ -32,7 +33,7 @@ impl ProcessGroup {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // It must survive a supervisor that kills the worker's whole group.
+            // The watchdog gets its own group, so that it survives a supervisor that kills the worker's whole group.
             .process_group(0)
             .spawn();
         let mut watchdog = Watchdog(watchdog?);
@@ -69,7 +70,7 @@ impl ProcessGroup {
 }
 
 impl Drop for Watchdog {
-    /// Killed before its input closes, so that it spares what a finished command has left in the background.
+    /// Kills the watchdog before its input closes, so that it spares the background processes of a finished command.
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

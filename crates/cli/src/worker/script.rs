@@ -1,4 +1,4 @@
-//! One run of the command.
+//! Runs the worker's command for one message, with its time limit and lease renewal.
 
 use std::{
     io::{self, Read, Write},
@@ -19,7 +19,7 @@ use super::{process::ProcessGroup, shutdown::Shutdown};
 
 /// The time between SIGTERM and SIGKILL when the time limit is reached.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
-/// The same if another worker may already have the message, or the operator is waiting.
+/// The time between SIGTERM and SIGKILL when the lease was lost or a second signal has arrived.
 const ABORT_GRACE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -32,11 +32,12 @@ pub(super) struct Script {
 /// The result of a run.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Exit code 0.
+    /// The command exited with code 0.
     Done,
-    /// Any other result, with the end of standard error.
+    /// The command failed, timed out or could not be run. The text is the error to report, which after an exit includes
+    /// the end of standard error.
     Failed(String),
-    /// The worker is shutting down.
+    /// The worker is shutting down, so the command was killed or not started.
     Stopped,
     /// The lease ended: the message was redelivered or deleted.
     LeaseLost,
@@ -120,7 +121,7 @@ impl Script {
     }
 }
 
-/// Earlier releases return JSON in `body` even if base64 is requested.
+/// Returns the bytes of the body. Earlier releases return JSON in `body` even if base64 is requested.
 fn body_bytes(message: &Message) -> Result<Vec<u8>, DecodeError> {
     match (&message.body, &message.body_base64) {
         (Some(json), _) => Ok(json.get().into()),
@@ -135,7 +136,7 @@ struct StderrTail {
     reader: JoinHandle<()>,
 }
 
-/// Forwards standard error and keeps its end.
+/// Forwards the command's standard error to the worker's, and keeps its last bytes.
 fn capture(mut stderr: impl Read + Send + 'static) -> StderrTail {
     let bytes = Arc::new(Mutex::new(Vec::new()));
     let shared = bytes.clone();
@@ -153,7 +154,8 @@ fn capture(mut stderr: impl Read + Send + 'static) -> StderrTail {
 }
 
 impl StderrTail {
-    /// Waits only briefly, because a background process may keep the pipe open.
+    /// Returns the kept bytes. It waits only briefly for the end of the output, because a background process may keep
+    /// the pipe open.
     fn finish(self) -> Vec<u8> {
         for _ in 0..10 {
             if self.reader.is_finished() {
@@ -166,7 +168,8 @@ impl StderrTail {
     }
 }
 
-/// Fits the length that the cluster stores, which would otherwise cut off the last and most useful line.
+/// Joins the exit status and the end of standard error. It cuts from the start of the output to fit the length that the
+/// cluster stores, which would otherwise cut off the last and most useful line.
 fn failure_text(status: ExitStatus, tail: &[u8]) -> String {
     let tail = String::from_utf8_lossy(tail);
     let tail = tail.trim_start_matches('\u{fffd}').trim();

@@ -17,9 +17,9 @@ use crate::exit::{Exit, Failure};
 /// The stage of a shutdown.
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
-    /// Set by the first signal: start no new commands.
+    /// Set by the first signal, or by a thread that fails. No new commands are started.
     draining: AtomicBool,
-    /// Set by the second signal: kill running commands.
+    /// Set by the second signal. Running commands are killed.
     aborting: AtomicBool,
 }
 

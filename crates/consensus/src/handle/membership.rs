@@ -1,4 +1,6 @@
-//! Who takes part, and who leads.
+//! The methods of [`Consensus`] that change the membership or the leader.
+//!
+//! Except for [`Consensus::initialize`] and [`Consensus::campaign_now`], they must be called on the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,11 +23,8 @@ use crate::{
 };
 
 impl Consensus {
-    /// Forms a cluster of `members`, this node among them, if its log is empty.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError::Refused`] if there is a log already.
+    /// Bootstraps a Raft group whose voters are `members`. Fails with [`ChangeError::Refused`] if this node is already
+    /// initialized or is not among them.
     pub async fn initialize(&self, members: Vec<Member>) -> Result<(), ChangeError> {
         let members: BTreeMap<_, _> = members
             .into_iter()
@@ -48,33 +47,20 @@ impl Consensus {
         }
     }
 
-    /// Leader only: `member` gets the log from now on but no vote.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`].
+    /// Adds `member` as a learner, which receives the log but does not vote. This does not wait for it to catch up.
     pub async fn add_learner(&self, member: Member) -> Result<(), ChangeError> {
         self.await_change(self.0.raft.add_learner(member.id, member.into(), false))
             .await
     }
 
-    /// Leader only: name and address of a member are those of `member` from now on.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`].
+    /// Replaces the recorded name and address of the member with the ID `member.id`.
     pub async fn update_member(&self, member: Member) -> Result<(), ChangeError> {
         let change = ChangeMembers::SetNodes(BTreeMap::from([(member.id, member.into())]));
         self.await_change(self.0.raft.change_membership(change, true))
             .await
     }
 
-    /// Leader only: the learner `new` votes from now on, in place of `dead` if given, who is then
-    /// no member any more.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`].
+    /// Promotes the learner `new` to a voter. If `dead` is given, the same change removes that voter from the group.
     pub async fn replace_voter(
         &self,
         dead: Option<NodeId>,
@@ -90,11 +76,7 @@ impl Consensus {
         .await
     }
 
-    /// Leader only: `node` is no member any more.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`].
+    /// Removes the voter or learner `node` from the group.
     pub async fn remove(&self, node: NodeId) -> Result<(), ChangeError> {
         let nodes = BTreeSet::from([node]);
         let change = match self.membership().is_voter(node) {
@@ -105,17 +87,14 @@ impl Consensus {
             .await
     }
 
-    /// Leader only: completes a change that a former leader has left half done.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`].
+    /// Completes a joint membership change that an earlier leader left unfinished.
     pub async fn finish_joint(&self) -> Result<(), ChangeError> {
         let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
         self.await_change(self.0.raft.change_membership(no_change, false))
             .await
     }
 
+    /// Runs a membership change with a timeout, and waits until [`Self::membership`] reflects it.
     async fn await_change(
         &self,
         change: impl Future<
@@ -142,7 +121,8 @@ impl Consensus {
         }
     }
 
-    /// Waits until [`Self::membership`] is at `position`: openraft answers before it tells.
+    /// Waits until [`Self::membership`] has reached `position`. openraft responds to a change before it publishes the
+    /// new membership.
     async fn wait_for_membership(&self, position: LogId) -> Result<(), ChangeError> {
         let mut server = self.0.raft.server_metrics();
         let published =
@@ -154,12 +134,8 @@ impl Consensus {
         }
     }
 
-    /// Leader only: hands over to `to`. Returns when it is under way; from then on this leader
-    /// takes no proposals.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`].
+    /// Starts to transfer leadership to the voter `to`, and returns without waiting for the result. This leader accepts
+    /// no proposals from then on.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), ChangeError> {
         if let Err(forward) = self.0.raft.as_leader() {
             return Err(ChangeError::NotLeader {
@@ -177,18 +153,17 @@ impl Consensus {
             .map_err(|_| ChangeError::Stopped)
     }
 
-    /// Stands for election at once, as if the leader had asked for it: no lease protects the
-    /// leader. Only for when it is known to be gone (design 14).
+    /// Campaigns immediately, as if the leader had transferred leadership to this node. Voters then ignore the leader
+    /// lease, so use this only when the leader is known to be gone (design 14.2).
     ///
-    /// # Errors
-    ///
-    /// [`ChangeError::Refused`] if the local log is not durable up to its end in time.
+    /// Fails with [`ChangeError::Refused`] if openraft rejects the request, for example because the local log is not
+    /// synced in time.
     pub async fn campaign_now(&self) -> Result<(), ChangeError> {
         self.check_started().ok_or(ChangeError::Stopped)?;
         let vote = self.0.raft.server_metrics().borrow_watched().vote;
         let flushed = self.0.raft.watch_log_progress().get();
         let last = flushed.and_then(|point| point.last_log_id).or_else(|| {
-            // Nothing was written since the start.
+            // Nothing has been written since startup, or the latest write was a vote.
             self.0.recovered.last_log.map(Into::into)
         });
         let request = TransferLeaderRequest::new(vote, self.0.me, last);

@@ -1,3 +1,13 @@
+//! [`Consensus`], the handle through which a node uses Raft.
+//!
+//! Startup has two steps. [`Consensus::build`] loads the state and replays the committed log, but sends and accepts no
+//! messages. The node can then inspect its term, log and membership, and check that its data directory is not stale
+//! (design 12.5). [`Consensus::run`] starts Raft. openraft publishes no metrics before that, so the accessors fall back
+//! to the [`RecoveredState`] that was read from disk.
+//!
+//! The leader writes with [`Consensus::propose`]. For a linearizable read, it obtains a [`Consensus::read_index`], and
+//! the reading node waits until it has applied that index. See design 15 for how openraft is adapted.
+
 use std::{
     sync::{
         Arc,
@@ -36,7 +46,7 @@ use crate::{
 mod membership;
 mod watchers;
 
-/// Raft on this node. Cheap to clone.
+/// This node's Raft instance. Clones share it.
 #[derive(Clone)]
 pub struct Consensus(Arc<Inner>);
 
@@ -52,13 +62,14 @@ struct Inner {
     addresses: AddressBook,
     read_batcher: ReadIndexBatcher,
     role: watch::Sender<Role>,
-    /// What log and state held before Raft ran; openraft tells nothing until it runs.
+    /// What the log and the stored state contained at startup. openraft publishes no metrics until it runs.
     recovered: RecoveredState,
     started: AtomicBool,
+    /// See [`Consensus::mark_state_diverged`].
     state_diverged: Arc<AtomicBool>,
 }
 
-/// What a node that has not started holds.
+/// The Raft state that was read from disk at startup, before the log was replayed.
 struct RecoveredState {
     vote: Option<RaftVote>,
     last_log: Option<Position>,
@@ -68,12 +79,8 @@ struct RecoveredState {
 }
 
 impl Consensus {
-    /// Loads state and log, and replays what is committed and not yet in the state. No task of Raft
-    /// runs yet and no message of Raft is answered.
-    ///
-    /// # Errors
-    ///
-    /// [`BuildError`].
+    /// Loads the state and the log, and replays the committed entries that the stored state lacks. Raft's tasks do not
+    /// run, and its messages are rejected, until [`Self::run`] is called.
     pub async fn build(
         settings: ConsensusSettings,
         me: NodeId,
@@ -88,7 +95,7 @@ impl Consensus {
         let mut machine =
             StateMachine::open(state.clone(), observer).map_err(|error| storage_error(&error))?;
         let recovered = read_recovered_state(me, &mut log, &mut machine).await?;
-        // Whatever the log holds now has survived, so windows may be written up to it.
+        // Entries that were found at startup are durable, so the store may write the state up to the last one.
         if let Some(last) = recovered.last_log {
             state.log_flushed(last.index);
         }
@@ -103,7 +110,8 @@ impl Consensus {
         let clocks = Arc::new(ElectionClocks::default());
         let acks = Arc::new(AckTracker::default());
         let addresses = AddressBook::default();
-        // Members that moved say so before Raft runs. Without an entry there is nobody to know.
+        // Members can announce new addresses before Raft runs, so the address book needs the membership now. A new node
+        // has none yet.
         if let Ok(membership) = recovered.membership.to_stored() {
             addresses.set_membership(&membership);
         }
@@ -118,7 +126,8 @@ impl Consensus {
             state_diverged: state_diverged.clone(),
             config_index: applied.config_index.subscribe(),
         };
-        // A replay that meets what this binary does not understand stands still.
+        // The replay blocks forever at an entry that raises the feature level beyond this binary's, so wait for that
+        // case too.
         let raft = tokio::select! {
             built = Raft::build(me, config, network, log, machine) => {
                 built.map_err(|error| storage_error(&error))?
@@ -156,7 +165,7 @@ impl Consensus {
         })))
     }
 
-    /// Starts Raft, once. From now on its messages are answered.
+    /// Starts Raft and begins to accept its messages. Later calls have no effect.
     pub fn run(&self) {
         if self.0.started.swap(true, Ordering::AcqRel) {
             return;
@@ -175,58 +184,58 @@ impl Consensus {
         ));
     }
 
-    /// The member `id` says that it is at `address` (host:port), whatever the membership says: Raft
-    /// looks for it there until a newer membership has its address. True if that is news.
+    /// Records that the member `id` has announced `address` (`host:port`). Raft uses it instead of the membership's
+    /// address until a later membership changes that member's record. Returns whether the address in use has changed.
     pub fn on_address_announced(&self, id: NodeId, address: &str) -> bool {
         self.0.addresses.on_announced(id, address)
     }
 
-    /// Where Raft looks for the member `id` (host:port); `None` if there is no such member.
+    /// Returns the `host:port` that Raft uses for the member `id`, or `None` if there is no such member.
     pub fn address_of(&self, id: NodeId) -> Option<String> {
         self.0.addresses.address_of(id)
     }
 
-    /// This node.
+    /// Returns this node's ID.
     pub fn me(&self) -> NodeId {
         self.0.me
     }
 
-    /// Nobody answers before Raft runs, so nothing may be asked.
+    /// Returns `None` before [`Self::run`]. A call to openraft would not be answered at that time.
     fn check_started(&self) -> Option<()> {
         self.0.started.load(Ordering::Acquire).then_some(())
     }
 
-    /// What this node is.
+    /// Subscribes to this node's role.
     pub fn role(&self) -> watch::Receiver<Role> {
         self.0.role.subscribe()
     }
 
-    /// The index of the last applied entry, published after every round of applies. 0 before the
-    /// first entry as well as after entry 0, which carries no commands.
+    /// Subscribes to the index of the last applied entry, which is published after each round of entries. It is 0 both
+    /// before the first entry and after entry 0, which carries no commands.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.0.applied.published_index.subscribe()
     }
 
-    /// Resolves when the cluster has gone beyond what this binary understands: nothing is applied any
-    /// more, and the process has to end.
+    /// Resolves when the cluster's feature level exceeds what this binary supports. The node then applies no more
+    /// entries, and the caller must end the process.
     pub async fn wait_for_unsupported_level(&self) -> UnsupportedLevelError {
         feature_level::wait_for_unsupported(self.0.applied.unsupported_level.subscribe()).await
     }
 
-    /// The last entry in the log, durable or not.
+    /// Returns the last entry in the log, which may not be synced yet.
     pub fn last_log(&self) -> Option<Position> {
         let last = self.0.raft.data_metrics().borrow_watched().last_log;
         last.map(Into::into).or(self.0.recovered.last_log)
     }
 
-    /// The index of the last entry that this node knows to be committed; 0 before the first.
+    /// Returns the highest index that this node knows to be committed, or 0 if there is none.
     pub fn committed(&self) -> u64 {
         let committed = self.0.raft.data_metrics().borrow_watched().local_committed;
         committed.map_or_else(|| *self.0.applied.published_index.borrow(), |id| id.index)
     }
 
-    /// An entry up to which the local log is durable; the last one, unless only a vote was written
-    /// since the start.
+    /// Returns an entry up to which the local log is synced. This is the last synced entry, unless the latest write was
+    /// a vote or nothing has been written since startup.
     pub fn flushed(&self) -> Option<Position> {
         let flushed = self
             .0
@@ -234,26 +243,26 @@ impl Consensus {
             .watch_log_progress()
             .get()
             .and_then(|point| point.last_log_id);
-        // Of what lay in the log at the start, only what was applied can't be truncated any more.
+        // openraft may report no entry. Of the entries found at startup, only the applied ones are safe from
+        // truncation.
         flushed.map(Into::into).or(self.0.recovered.applied)
     }
 
-    /// How far the writes of the log have come, for whoever watches whether they move. No proof that
-    /// an entry is durable: that is [`Self::flushed`].
+    /// Returns how far log writes have progressed, for detecting a stalled disk. Use [`Self::flushed`] to prove that an
+    /// entry is durable.
     ///
-    /// Raft tells of the last thing written, and of no entry if that was a vote. But a vote is
-    /// written behind all entries before it, and an entry behind it will tell of itself.
+    /// openraft reports only its latest completed write, and names no entry if that was a vote. A vote is written after
+    /// all earlier entries, so this then returns the end of the log.
     pub fn write_progress(&self) -> Option<Position> {
         match self.0.raft.watch_log_progress().get() {
             Some(point) => point.last_log_id.map(Into::into).or(self.last_log()),
-            // Nothing since the start.
+            // Nothing has been written since startup.
             None => self.0.recovered.last_log,
         }
     }
 
-    /// While this node leads: how long ago it sent the newest message that a majority has
-    /// acknowledged. `None` if it does not lead, or nothing was acknowledged yet. The only voter
-    /// acknowledges itself all the time.
+    /// Returns the time since this leader sent the latest message that a majority has acknowledged. This is zero if it
+    /// is the only voter. Returns `None` if this node is not the leader or has no acknowledgement yet.
     pub fn quorum_ack_age(&self) -> Option<Duration> {
         let leader = self.0.raft.as_leader().ok()?;
         let membership = self
@@ -269,14 +278,11 @@ impl Consensus {
         leader.last_quorum_acked().map(|sent| sent.elapsed())
     }
 
-    /// Appends one entry if this node leads in `term` and a majority has acknowledged it within a
-    /// lease. Calls one after the other are appended in that order. Waits only for a place in
-    /// openraft's queue; the receipt resolves when this node has applied the entry, or with the
-    /// reason why it was not appended.
+    /// Appends one entry if this node is the leader of `term` and a majority has acknowledged it within the leader
+    /// lease. Consecutive calls append their entries in order.
     ///
-    /// # Errors
-    ///
-    /// [`ProposeError::Stopped`]; everything else is told by the receipt.
+    /// This waits only for space in openraft's queue, and fails only with [`ProposeError::Stopped`]. The returned
+    /// [`Proposal`] resolves when this node has applied the entry, or reports any other failure.
     pub async fn propose(&self, term: u64, payload: Payload) -> Result<Proposal, ProposeError> {
         self.check_started().ok_or(ProposeError::Stopped)?;
         let (responder, receiver) = Responder::channel();
@@ -293,13 +299,10 @@ impl Consensus {
         Ok(Proposal::new(receiver))
     }
 
-    /// Leader only: the index from which the state may be read. Callers share rounds: one joins
-    /// only a round that has not started yet.
+    /// Confirms this node's leadership with a majority, and returns the index that a node must apply before it serves a
+    /// linearizable read. Concurrent callers share a round of confirmation that starts after their calls.
     ///
-    /// # Errors
-    ///
-    /// [`ReadError`]; no answer within [`ConsensusSettings::read_timeout`] is
-    /// [`ReadError::NoMajority`].
+    /// A round that exceeds [`ConsensusSettings::read_timeout`] fails with [`ReadError::NoMajority`].
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         self.check_started().ok_or(ReadError::Stopped)?;
         let this = self.clone();
@@ -317,8 +320,8 @@ impl Consensus {
         let confirmed = async {
             loop {
                 let result = self.openraft_read_index().await;
-                // In nearly all cases at once. Else openraft took an old answer for a new one, and
-                // finds out with the next: that it is supported all the same, or that it leads no more.
+                // The first attempt almost always succeeds. Otherwise openraft has mistaken an old response for a new
+                // one (see `AckTracker`), and the next attempt shows whether this node still leads.
                 if result.is_err() || self.has_quorum_since(read_start) {
                     return result;
                 }
@@ -329,8 +332,7 @@ impl Consensus {
             .map_err(|_| ReadError::NoMajority)?
     }
 
-    /// Whether a majority has accepted something that was sent not before `asked`, in the present
-    /// term.
+    /// Returns whether a majority has acknowledged a message that was sent in the current term, at or after `since`.
     fn has_quorum_since(&self, since: tokio::time::Instant) -> bool {
         let metrics = self.0.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -354,11 +356,7 @@ impl Consensus {
         }
     }
 
-    /// Waits until the entry at `index` is applied.
-    ///
-    /// # Errors
-    ///
-    /// [`Elapsed`] after `limit`.
+    /// Waits until the entry at `index` has been applied, for at most `limit`.
     pub async fn wait_applied(&self, index: u64, limit: Duration) -> Result<(), Elapsed> {
         let mut applied = self.applied();
         if *applied.borrow() >= index {
@@ -368,13 +366,13 @@ impl Consensus {
         reached.map_err(|_| Elapsed)?.map(drop).map_err(|_| Elapsed)
     }
 
-    /// Looks at the state between two entries. Short: applies wait.
+    /// Runs `read` on the state machine under its read lock. It must be short, because it blocks `apply`.
     pub fn with_machine<R>(&self, read: impl FnOnce(&Machine) -> R) -> R {
         read(&self.0.applied.machine.read())
     }
 
-    /// As [`Self::with_machine`], with the index of the last entry that the machine has taken in, of the
-    /// same moment. It may be ahead of [`Self::applied`], which moves at the end of a round.
+    /// Like [`Self::with_machine`], but also passes the index of the last entry that the machine includes. That index
+    /// can be ahead of [`Self::applied`], which advances only at the end of a round.
     pub fn with_machine_and_index<R>(&self, read: impl FnOnce(&Machine, u64) -> R) -> R {
         let machine = self.0.applied.machine.read();
         read(
@@ -383,8 +381,9 @@ impl Consensus {
         )
     }
 
-    /// As [`Self::with_machine`], when all that is answered from the last entry has been, too: bodies of
-    /// jobs that it deleted are nobody's any more. `None` if Raft does not run.
+    /// Like [`Self::with_machine`], but runs `read` on the apply task, after the observer has processed the last entry.
+    /// Any body that a reply to that entry needs has therefore been pinned already. Returns `None` if Raft is not
+    /// running.
     pub async fn between_entries<R: Send + 'static>(
         &self,
         read: impl FnOnce(&Machine) -> R + Send + 'static,
@@ -397,7 +396,7 @@ impl Consensus {
         result.await.ok()
     }
 
-    /// The newest membership in the log, committed or not.
+    /// Returns the latest membership in the log, which may not be committed yet.
     pub fn membership(&self) -> Membership {
         let newest = self
             .0
@@ -408,51 +407,51 @@ impl Consensus {
             .clone();
         match newest.log_id() {
             Some(_) => Membership::from(&*newest),
-            // Raft has not told yet.
+            // openraft has not published a membership yet.
             None => self.0.recovered.membership.clone(),
         }
     }
 
-    /// Makes a snapshot soon.
+    /// Requests a snapshot without waiting for it to be written.
     pub async fn trigger_snapshot(&self) {
-        // Fails only when Raft has stopped, and then there is nothing to do.
+        // This fails only if Raft has stopped, and then no snapshot is needed.
         let _ = self.0.raft.trigger().snapshot().await;
     }
 
-    /// Removes entries up to `upto` from the log as far as the newest snapshot has them.
+    /// Requests that the log be purged up to the index `up_to`, but not beyond the latest snapshot.
     pub async fn purge(&self, up_to: u64) {
         let _ = self.0.raft.trigger().purge_log(up_to).await;
     }
 
-    /// Forbids (or allows again) that this node stands for election: while its own log does not
-    /// move (design 10.7).
+    /// Allows or forbids this node to campaign, for example while its log writes are stalled (design 10.7). A node
+    /// whose state has diverged stays forbidden.
     pub fn allow_campaign(&self, allowed: bool) {
         let allowed = allowed && !self.0.state_diverged.load(Ordering::Relaxed);
         self.0.raft.runtime_config().elect(allowed);
     }
 
-    /// So many bytes of entries are taken in from other nodes until this is said again; `u64::MAX` is no
-    /// bound. A node that takes none is as good as down for the others, but for its vote: they go on if
-    /// they are a majority.
+    /// Limits the bytes of entries that this node accepts from the leader until the next call. `u64::MAX` means
+    /// unlimited.
+    ///
+    /// With a quota of zero, the node still votes and answers heartbeats, but contributes to no commit. The other nodes
+    /// continue if they form a majority (ADR 0009).
     pub fn set_append_quota(&self, bytes: u64) {
         self.0.inbound.set_append_quota(bytes);
     }
 
-    /// Why this node does not take in the snapshot that it needs; `None` if it has room for it, or needs
-    /// none.
+    /// Returns the reason why the most recently offered snapshot does not fit on this node's disk, or `None` if it fits
+    /// or none was offered.
     pub fn snapshot_space_error(&self) -> Option<String> {
         self.0.inbound.snapshot_space_error()
     }
 
-    /// The state of this node is found to be wrong, though its log is good: it never again stands
-    /// for election, and gives its state to nobody. It goes on taking entries in and voting for
-    /// others.
+    /// Records that this node's state machine is incorrect, although its log is intact (ADR 0005). The node no longer
+    /// campaigns, accepts leadership or sends snapshots. It still accepts entries and votes.
     pub fn mark_state_diverged(&self) {
         self.0.state_diverged.store(true, Ordering::Relaxed);
         self.allow_campaign(false);
     }
 
-    /// How far everything is.
     pub fn metrics(&self) -> RaftMetrics {
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let recovered = &self.0.recovered;
@@ -488,36 +487,37 @@ impl Consensus {
         }
     }
 
-    /// Answers to vote requests carry what `clock` tells. Set it before [`Self::run`].
+    /// Sets the source of the clock readings in this node's replies to vote requests. Call this before [`Self::run`].
     pub fn set_clock_source(&self, clock: ClockSource) {
         self.0.clocks.set_source(clock);
     }
 
-    /// What the voters told of time when they answered this node's requests for votes in `term`.
+    /// Returns the clock readings from the replies to this node's vote and pre-vote requests for `term`.
     pub fn voter_clocks(&self, term: u64) -> Vec<VoterClock> {
         self.0.clocks.for_term(term)
     }
 
-    /// What answers Raft's messages, for transports other than gRPC.
+    /// Returns the receiving end of Raft's RPCs, which a transport other than gRPC can call directly.
     pub fn inbound(&self) -> RaftInbound {
         self.0.inbound.clone()
     }
 
-    /// The gRPC service that answers Raft's messages.
+    /// Returns the gRPC service that receives Raft messages.
     pub fn service(&self) -> RaftServer<RaftService> {
         RaftService::server(self.inbound())
     }
 
-    /// Stops Raft and waits until it has stopped. Nothing is answered any more.
+    /// Rejects further Raft messages, stops Raft, and waits until it has stopped.
     pub async fn shutdown(&self) {
         self.0.inbound.set_running(false);
-        // An error means that it had ended before.
+        // An error means that Raft had already stopped.
         let _ = self.0.raft.shutdown().await;
         self.0.role.send_replace(Role::Stopped);
     }
 }
 
-/// What log and state hold together, before openraft takes them.
+/// Reads the vote, the log's bounds and the membership before openraft takes ownership of the log and the state
+/// machine.
 async fn read_recovered_state(
     me: NodeId,
     log: &mut impl RaftLogStorage<TypeConfig>,
@@ -542,7 +542,8 @@ async fn read_recovered_state(
         .applied_state()
         .await
         .map_err(|error| storage_error(&error))?;
-    // The state may be ahead: a snapshot was installed, and the log not moved behind it before the crash.
+    // The state can be ahead of the log if the node crashed after installing a snapshot and before purging the log up
+    // to it.
     let last_log = state.last_log_id.max(applied);
     Ok(RecoveredState {
         vote,

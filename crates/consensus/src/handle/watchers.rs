@@ -1,4 +1,4 @@
-//! What runs beside Raft for as long as it lives.
+//! The background tasks that run for as long as Raft does.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,8 +18,8 @@ use crate::{
     raft::{StateMachine, TypeConfig},
 };
 
-/// Publishes the role, and where the members are, for as long as Raft lives, and ends the process if
-/// a failed disk ended Raft.
+/// Publishes this node's role and keeps the address book up to date until Raft stops. If Raft stopped because of a
+/// storage error or a panic, this ends the process.
 pub(super) async fn watch_role(consensus: Consensus) {
     let mut server = consensus.0.raft.server_metrics();
     loop {
@@ -55,8 +55,10 @@ pub(super) async fn watch_role(consensus: Consensus) {
     }
 }
 
-/// Shows whoever follows that this node leads, for as long as it does. openraft would do it at its
-/// next tick, so its tick would have to be as fine as the heartbeat is to be exact, on every node.
+/// Triggers a heartbeat every `period` while this node is the leader.
+///
+/// openraft's own heartbeats are sent on its tick. Precise heartbeats would need a fast tick, which would wake idle
+/// followers too.
 pub(super) async fn send_heartbeats(
     raft: Raft<TypeConfig, StateMachine>,
     mut role: watch::Receiver<Role>,
@@ -89,7 +91,7 @@ pub(super) async fn send_heartbeats(
     }
 }
 
-/// Tells the store how far the log is durable (design 10.2).
+/// Reports to the state store how far the log is synced (design 10.2).
 pub(super) async fn watch_log(raft: Raft<TypeConfig, StateMachine>, store: Arc<dyn StateStore>) {
     let mut progress = raft.watch_log_progress();
     while let Ok(point) = progress.next().await {

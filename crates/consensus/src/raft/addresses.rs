@@ -1,3 +1,12 @@
+//! Tracks the current address of each member.
+//!
+//! openraft passes a member's address only when it creates a client, and keeps that client for as long as the node is a
+//! member. A member can restart at another address, so clients look up the address here for each call.
+//!
+//! An address normally comes from the latest membership in the log. A member that has moved can also announce its new
+//! address directly (design 12.6). This is necessary because, if a majority has moved, no leader could be elected to
+//! record the new addresses.
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
@@ -6,29 +15,21 @@ use trellis_types::NodeId;
 use super::{LogId, MemberInfo, StoredMembership};
 use crate::Member;
 
-/// Where the members are: as the newest membership in the log says, or as a member says that has
-/// moved since.
-///
-/// openraft hands out an address when it makes a connection, and keeps that connection for as long
-/// as the member stays one. A member that comes back at another address is still the same one, so
-/// whoever connects asks here.
-///
-/// Clones are the same.
+/// The recorded and announced addresses of the members. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct AddressBook(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
-    /// Which entry says so.
+    /// The log entry of the membership from which `recorded` was taken.
     position: Option<LogId>,
     recorded: BTreeMap<NodeId, MemberInfo>,
-    /// Where members say they are. Without a majority at its recorded addresses no leader could
-    /// record new ones.
+    /// The addresses that members have announced. They override those in `recorded`.
     announced: BTreeMap<NodeId, String>,
 }
 
 impl AddressBook {
-    /// What counts from now on: also an older one, if the newer one was cut off the log.
+    /// Adopts `membership`. It may be older than the previous one if the log was truncated.
     pub(crate) fn set_membership(&self, membership: &StoredMembership) {
         let mut inner = self.0.lock();
         let inner = &mut *inner;
@@ -40,15 +41,17 @@ impl AddressBook {
             .nodes()
             .map(|(id, info)| (*id, info.clone()))
             .collect();
-        // What is recorded anew is newer than what was said.
+        // If a member's record has changed, it is newer than that member's announcement.
         inner
             .announced
             .retain(|id, _| recorded.get(id) == inner.recorded.get(id));
         inner.recorded = recorded;
     }
 
-    /// The member `id` says that it is at `address`. True if that is news. It is not believed if
-    /// another member is recorded there: of two with one address the later must be a mistake.
+    /// Records that the member `id` has announced `address`, and returns whether its address has changed.
+    ///
+    /// An empty address is ignored. So is one that is recorded for another member, because two members cannot share an
+    /// address.
     pub(crate) fn on_announced(&self, id: NodeId, address: &str) -> bool {
         let mut inner = self.0.lock();
         let Some(recorded) = inner.recorded.get(&id) else {
@@ -69,7 +72,7 @@ impl AddressBook {
         true
     }
 
-    /// Where the member `id` is; `None` if the membership has no such member.
+    /// Returns the current address of `id`, or `None` if it is not a member.
     pub(crate) fn address_of(&self, id: NodeId) -> Option<String> {
         let inner = self.0.lock();
         let recorded = inner.recorded.get(&id)?;
@@ -82,7 +85,8 @@ impl AddressBook {
         )
     }
 
-    /// The member `id`; `else_at` if the membership has no such member (yet).
+    /// Returns the member `id` with its current address. Uses `fallback` if the membership does not include it, or not
+    /// yet.
     pub(crate) fn member(&self, id: NodeId, fallback: &MemberInfo) -> Member {
         let inner = self.0.lock();
         let mut member = inner.recorded.get(&id).unwrap_or(fallback).to_member(id);

@@ -1,7 +1,8 @@
-//! Reduces the cost of append requests that only advance the commit position.
+//! Reduces the cost of *commit notices*, the append requests that only advance the commit position.
 //!
-//! openraft sends such a notice to every follower after each commit. Its reply tells the leader nothing, and a follower
-//! without waiting clients can learn of the commit from the next entry instead.
+//! openraft sends such a notice to every follower after each commit. The reply gives the leader no new information, so
+//! the leader asks a follower that supports this to omit it. A follower without waiting clients can also learn of the
+//! commit from the next entry, so its notice is delayed briefly, and dropped if another request follows. See design 15.
 
 use std::time::Duration;
 
@@ -9,13 +10,14 @@ use futures::{Stream, StreamExt, stream};
 use tokio::{sync::watch, time::sleep};
 use trellis_rpc::pb::{self, append_reply::Accepted};
 
-/// How long a notice to an idle follower waits for a request that replaces it.
+/// How long a notice to an idle follower waits for a later request that makes it unnecessary.
 const NOTICE_DELAY_MAX: Duration = Duration::from_millis(2);
-/// A follower counts as idle after this many consecutive idle replies. A single one may fall between two requests of a
-/// busy client.
+/// A follower counts as idle after this many consecutive replies that report no waiting client. A single such reply may
+/// fall between two requests of a busy client.
 const IDLE_REPLIES_MIN: u32 = 16;
 
-/// What a follower has reported on one stream. The default suits a follower of an earlier release.
+/// What a follower has reported about itself on one replication stream. The default is correct for a follower of an
+/// earlier release, which reports nothing.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct FollowerHints {
     can_omit_replies: bool,
@@ -23,7 +25,7 @@ pub(super) struct FollowerHints {
 }
 
 impl FollowerHints {
-    /// Returns whether anything changed.
+    /// Takes the hints from `reply`, and returns whether they changed this value.
     pub(super) fn update(&mut self, reply: &Accepted) -> bool {
         let updated = Self {
             can_omit_replies: reply.can_omit_replies,
@@ -40,11 +42,12 @@ impl FollowerHints {
     }
 }
 
-/// Delays the notices in `requests` while the follower is idle, drops those that a later request replaces, and asks for
-/// no reply to the rest. All other requests pass unchanged.
+/// Delays the commit notices in `requests` while the follower is idle, and drops those that a later request replaces.
+/// The remaining notices ask for no reply if the follower supports that. All other requests pass unchanged.
 ///
-/// `configured` is the last entry that changed a setting or token. Its notice is not delayed, because a follower checks
-/// these in its local state, and the client that changed one may use another node next.
+/// `config_index` is the index of the last entry that changed queue settings, documents such as tokens, or the routing
+/// table. Its notice is not delayed, because a follower reads these from its local state, and the client that changed
+/// one may use that follower next.
 pub(super) fn coalesce(
     requests: impl Stream<Item = pb::AppendRequest> + Send + Unpin + 'static,
     follower: watch::Receiver<FollowerHints>,
@@ -85,7 +88,7 @@ impl<S: Stream<Item = pb::AppendRequest> + Unpin> NoticeFilter<S> {
                     _ = self.follower.wait_for(|follower| !follower.is_idle()) => break,
                     _ = self.config_index.wait_for(|index| *index > sent_index) => break,
                     () = &mut delay => break,
-                    // It carries the same or a later commit position.
+                    // The next request carries the same or a later commit position, so it replaces the notice.
                     next = self.requests.next() => match next {
                         Some(next) => request = next,
                         None => break,
@@ -151,7 +154,7 @@ mod tests {
                 .expect("the channel is open");
         }
 
-        /// The commit index of the request that is ready, and whether it asks for no reply.
+        /// Returns the commit index and `omit_reply` flag of the next request, if one is ready without waiting.
         fn ready(&mut self) -> Option<(u64, bool)> {
             let request = self.output.next().now_or_never()??;
             Some((request.committed?.index, request.omit_reply))

@@ -1,4 +1,4 @@
-//! Between openraft's words, this crate's words and protobuf.
+//! Conversions between openraft's types, this crate's types and protobuf messages.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,6 @@ impl From<Member> for MemberInfo {
 }
 
 impl MemberInfo {
-    /// The member `id` whom this contact is of.
     pub(crate) fn to_member(&self, id: NodeId) -> Member {
         let Self { name, address } = self.clone();
         Member { id, name, address }
@@ -165,11 +164,8 @@ impl From<&openraft::Membership<NodeId, MemberInfo>> for Membership {
 }
 
 impl Membership {
-    /// As openraft has it, without its position.
-    ///
-    /// # Errors
-    ///
-    /// A sentence, if a set of voters is empty or a voter is no member.
+    /// Converts this to openraft's membership, which has no position. Fails if a set of voters is empty or a voter is
+    /// not a member.
     pub(crate) fn to_raft(&self) -> Result<openraft::Membership<NodeId, MemberInfo>, String> {
         let nodes = self.members.values().cloned();
         let nodes: BTreeMap<_, _> = nodes

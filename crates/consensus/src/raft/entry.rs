@@ -1,3 +1,5 @@
+//! The log entry, and its checksummed encoding for both the disk and the network.
+
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -9,68 +11,65 @@ use trellis_types::{NodeId, Timestamp};
 use super::{LeaderId, LogId, MemberInfo};
 use crate::{Membership, Payload, Position};
 
-/// Version of the encoding; another one is refused (design 13).
+/// The version of the encoding. Entries of any other version are rejected (design 13.3).
 const VERSION: u32 = 1;
-/// Tag of field 1, and how long that field is: the checksum stands first, over all the rest.
+/// The protobuf tag of the checksum, a `fixed32` in field 1. That field comes first and covers all bytes after it.
 const CRC_TAG: u8 = 0x0d;
+/// The length of the checksum field, including its tag.
 const CRC_BYTES: usize = 5;
 
-/// One line of the log. It is encoded once in its life: by the leader's log when it is appended;
-/// everywhere else it comes in those same bytes, and its payload is slices of them.
+/// An entry of the Raft log.
+///
+/// The leader's log encodes an entry once, when it is appended. Replication and the followers' logs reuse those bytes,
+/// and a decoded payload consists of slices of them.
 #[derive(Clone)]
 pub struct Entry {
     log_id: LogId,
     payload: EntryPayload<Payload, NodeId, MemberInfo>,
+    /// The cached encoding. It is set once the entry has been sealed or decoded.
     encoded: Option<Bytes>,
 }
 
-/// Why some bytes are no entry.
+/// The reason why bytes could not be decoded as a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntryDecodeError {
-    /// The bytes are not those that were encoded.
+    /// The checksum is missing or does not match.
     #[error("a log entry has an invalid checksum")]
     Checksum,
-    /// A newer binary made it.
+    /// The entry has an encoding version that this binary does not support.
     #[error("a log entry has version {0}, but this binary supports version {VERSION}")]
     Version(u32),
-    /// It says something impossible.
+    /// The protobuf message is malformed or incomplete, or its membership is invalid.
     #[error("cannot decode a log entry: {0}")]
     Content(String),
 }
 
 impl Entry {
-    /// One that makes `membership` count from `position` on.
-    ///
-    /// # Errors
-    ///
-    /// A sentence, if a set of voters is empty or a voter is no member.
+    /// Creates a membership entry. Fails if a set of voters is empty or a voter is not a member.
     pub fn from_membership(position: Position, membership: &Membership) -> Result<Self, String> {
         let payload = EntryPayload::Membership(membership.to_raft()?);
         Ok(Self::new(position.into(), payload))
     }
 
-    /// An entry of commands.
+    /// Creates an entry that carries commands.
     pub fn from_payload(position: Position, payload: Payload) -> Self {
         Self::new(position.into(), EntryPayload::Normal(payload))
     }
 
-    /// Where it stands.
     pub fn position(&self) -> Position {
         self.log_id.into()
     }
 
-    /// What it carries.
     pub fn payload(&self) -> &EntryPayload<Payload, NodeId, MemberInfo> {
         &self.payload
     }
 
-    /// Takes out what it carries.
     pub fn into_payload(self) -> EntryPayload<Payload, NodeId, MemberInfo> {
         self.payload
     }
 
-    /// The bytes for log and wire. From the first call on the entry and its clones share them, and
-    /// what they were made of is given back.
+    /// Returns the encoded entry, and caches it for later calls and later clones. The payload becomes slices of the
+    /// encoding, which releases its original buffers.
     pub fn seal(&mut self) -> Bytes {
         if let Some(encoded) = &self.encoded {
             return encoded.clone();
@@ -82,16 +81,12 @@ impl Entry {
         encoded
     }
 
-    /// The bytes for log and wire; made anew if the entry is not sealed.
+    /// Returns the cached encoding, or encodes the entry without caching the result.
     pub fn to_bytes(&self) -> Bytes {
         self.encoded.clone().unwrap_or_else(|| self.encode())
     }
 
-    /// Reads what [`Self::seal`] made; the payload is slices of `encoded`.
-    ///
-    /// # Errors
-    ///
-    /// [`BadEntry`].
+    /// Verifies the checksum and decodes the output of [`Self::seal`]. The payload consists of slices of `encoded`.
     pub fn decode(encoded: Bytes) -> Result<Self, EntryDecodeError> {
         let Some(([CRC_TAG, crc @ ..], rest)) = encoded.split_first_chunk::<CRC_BYTES>() else {
             return Err(EntryDecodeError::Checksum);
@@ -115,7 +110,7 @@ impl Entry {
             }
         };
         let message = pb::LogEntry {
-            crc: 0, // Left out by the encoder; put in front below.
+            crc: 0, // The encoder omits a zero field. The real checksum is prepended below.
             version: VERSION,
             id: Some(Position::from(self.log_id).into()),
             payload: Some(payload),
@@ -129,6 +124,7 @@ impl Entry {
         buffer.freeze()
     }
 
+    /// Decodes an entry without verifying its checksum.
     fn parse(encoded: Bytes) -> Result<Self, EntryDecodeError> {
         let content_error = |reason: &str| EntryDecodeError::Content(reason.into());
         let message = pb::LogEntry::decode(encoded.clone())

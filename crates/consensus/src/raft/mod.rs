@@ -1,4 +1,5 @@
-//! The types that openraft works with. The log half of the store needs them, and nobody else.
+//! The types and adapters that openraft needs. Outside this crate, they serve the store, which implements the log, and
+//! tests.
 
 mod addresses;
 mod commit_notices;
@@ -9,7 +10,7 @@ mod responder;
 mod snapshot_send;
 mod state_machine;
 
-/// What a log must be able to do.
+/// The trait that a log must implement.
 pub use openraft::storage::RaftLogStorage;
 use openraft::{
     EntryPayload, OptionalSend, RaftTypeConfig, Vote,
@@ -27,11 +28,12 @@ pub use state_machine::{RaftSnapshot, SnapshotBuilder, SnapshotHandle, StateMach
 
 use crate::Payload;
 
-/// How openraft is set up here: entries carry [`Payload`]s, nodes are [`Contact`]s.
+/// The types with which openraft is instantiated. Entries carry a [`Payload`], and nodes are described by a
+/// [`MemberInfo`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
-/// A [`Member`](crate::Member) without its id, which openraft keeps beside it.
+/// A [`Member`](crate::Member) without its ID, which openraft stores separately.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberInfo {
     /// See [`Member::name`](crate::Member::name).
@@ -40,13 +42,13 @@ pub struct MemberInfo {
     pub address: String,
 }
 
-/// Term and node of a leader.
+/// The term and node ID of a leader.
 pub type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
-/// Names one entry; [`Position`](crate::Position) to everybody else.
+/// openraft's identifier of a log entry. The rest of the code uses [`Position`](crate::Position).
 pub type LogId = openraft::LogId<LeaderId>;
-/// Whom a node follows.
+/// A node's current term, the node that it voted for or follows, and whether a majority granted that vote.
 pub type RaftVote = Vote<LeaderId>;
-/// A membership and where it stands in the log.
+/// A membership with the ID of the log entry that set it.
 pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, MemberInfo>;
 
 impl RaftTypeConfig for TypeConfig {

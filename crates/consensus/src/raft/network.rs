@@ -1,3 +1,13 @@
+//! Sends openraft's RPCs through a [`Transport`].
+//!
+//! This module encodes the requests, applies timeouts, and converts the replies. It also extracts what openraft does
+//! not track:
+//! - It matches each accepted append or heartbeat with its request, to confirm read indexes ([`AckTracker`]).
+//! - It stores the clock readings in replies to vote requests ([`ElectionClocks`]).
+//!
+//! Both are recorded before openraft sees the reply, so they are available when openraft reports a read index or a won
+//! election.
+
 use std::{
     collections::VecDeque,
     future::Future,
@@ -44,7 +54,7 @@ use crate::{
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
-/// Makes the connections that openraft asks for.
+/// Creates a [`PeerConnection`] whenever openraft needs a client for a member.
 pub(crate) struct NetworkFactory {
     pub(crate) me: NodeId,
     pub(crate) settings: ConsensusSettings,
@@ -52,9 +62,9 @@ pub(crate) struct NetworkFactory {
     pub(crate) clocks: Arc<ElectionClocks>,
     pub(crate) acks: Arc<AckTracker>,
     pub(crate) addresses: AddressBook,
-    /// The state of this node must not be given to anybody.
+    /// Set if this node's state has diverged. It must then not send snapshots.
     pub(crate) state_diverged: Arc<AtomicBool>,
-    /// See [`commit_notices::reduce`].
+    /// See [`commit_notices::coalesce`].
     pub(crate) config_index: watch::Receiver<u64>,
 }
 
@@ -97,14 +107,14 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-/// Talks to one member. The transport keeps the kinds of messages apart.
+/// openraft's client for one member. The transport decides which network connection each kind of message uses.
 pub(crate) struct PeerConnection {
     me: NodeId,
     target: NodeId,
-    /// What openraft knew of it when the connection was made.
+    /// The member's name and address when openraft created this client.
     info: MemberInfo,
     addresses: AddressBook,
-    /// Whether its appends are heartbeats: one request, one reply.
+    /// Whether openraft uses this client for heartbeats. Each append is then a single call instead of a stream.
     is_heartbeat_client: bool,
     settings: ConsensusSettings,
     transport: Arc<dyn Transport>,
@@ -115,12 +125,12 @@ pub(crate) struct PeerConnection {
 }
 
 impl PeerConnection {
-    /// Whom to connect to now: a member may have moved since the connection was made.
+    /// Returns the target with its current address, which may have changed since this client was created.
     fn member(&self) -> Member {
         self.addresses.member(self.target, &self.info)
     }
 
-    /// Waits for an answer, but not for ever.
+    /// Waits for `call` for at most `limit`, and converts a failure into openraft's error type.
     async fn with_timeout<T>(
         &self,
         action: RPCTypes,
@@ -175,7 +185,8 @@ impl PeerConnection {
             self.transport.vote(&target, request)
         };
         let reply = self.with_timeout(RPCTypes::Vote, limit, call).await?;
-        // Before openraft hears of the vote: a new leader finds the clocks of its majority.
+        // Record the clock before openraft counts the vote, so that a new leader has the clocks of the majority that
+        // elected it.
         if let Some(clock) = reply.clock {
             self.clocks.record(term, self.target, clock);
         }
@@ -190,7 +201,7 @@ impl PeerConnection {
         ))
     }
 
-    /// One request, one reply: a heartbeat. It may take no longer than until the next one is due.
+    /// Sends one heartbeat. It times out after the heartbeat interval at the latest, when the next one is due.
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -207,7 +218,7 @@ impl PeerConnection {
         self.append_result(reply, sent)
     }
 
-    /// What the reply to what was sent then says.
+    /// Converts the reply to the request `sent`, and records the acknowledgement if the request was accepted.
     fn append_result(
         &self,
         reply: pb::AppendReply,
@@ -218,7 +229,8 @@ impl PeerConnection {
             .ok_or_else(|| self.invalid_reply("without a reply"))?
         {
             Reply::Accepted(accepted) => {
-                // Before openraft counts it: whoever asks for a read index finds it.
+                // Record this before openraft counts the reply, so that `Consensus::read_index` finds it when openraft
+                // responds.
                 self.acks.record(self.target, sent.term, sent.sent_at);
                 Ok(Ok(convert::log_id_from_pb(accepted.matched)))
             }
@@ -231,14 +243,15 @@ impl PeerConnection {
         }
     }
 
-    /// Many requests under way; replies in their order, except for those with `omit_reply`. Lives as long as openraft feeds it.
+    /// Sends appends on one stream without waiting for replies. The results are in request order, and requests with
+    /// `omit_reply` have none. The stream lasts until `input` ends, or until the first rejection or error.
     async fn pipeline<'s>(
         &'s self,
         input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     ) -> RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>> {
         let limit = self.settings.append_timeout;
-        // openraft waits out its back-off before it hands over the first request. Connecting
-        // before that would try a dead member thousands of times a second.
+        // openraft waits for its backoff before it yields the first request. Connecting any earlier would retry a dead
+        // member thousands of times a second.
         let mut input = Box::pin(input);
         let Some(first) = input.next().await else {
             return Ok(Box::pin(stream::empty()));
@@ -284,11 +297,11 @@ impl PeerConnection {
     }
 }
 
-/// What was sent and is not answered yet.
+/// The term and send time of a request that awaits its reply.
 #[derive(Clone, Copy)]
 struct SentRequest {
     term: u64,
-    /// A moment before.
+    /// Taken just before the request was sent.
     sent_at: Instant,
 }
 
@@ -301,16 +314,19 @@ impl SentRequest {
     }
 }
 
-/// The replies of a pipeline, and what is still owed one, in the order in which it was sent.
+/// Matches the replies on an append stream with their requests.
 struct ReplyReader {
     replies: futures::stream::BoxStream<'static, TransportResult<pb::AppendReply>>,
+    /// The requests that await a reply, oldest first.
     inflight: Arc<Mutex<VecDeque<SentRequest>>>,
     follower: watch::Sender<FollowerHints>,
 }
 
 impl ReplyReader {
-    /// The next reply. One that is owed since `limit` or longer is a time-out; when nothing is owed
-    /// the stream may rest for as long as it likes.
+    /// Returns the next reply and its request, or `None` at the end of the stream.
+    ///
+    /// This times out if a request is outstanding at the end of two consecutive periods of `limit` without a reply. A
+    /// stream with no outstanding request never times out.
     async fn next(
         &mut self,
         limit: Duration,
@@ -323,7 +339,8 @@ impl ReplyReader {
                         self.follower
                             .send_if_modified(|hints| hints.update(accepted));
                     }
-                    // A refusal may belong to a request that expected no reply. It ends the stream either way.
+                    // A rejection may belong to a request with `omit_reply`, which is not in the queue. A mismatch is
+                    // harmless, because a rejection ends the stream.
                     let sent = self.inflight.lock().pop_front();
                     return Some(sent.map(|sent| (reply, sent)).ok_or_else(|| {
                         TransportError::Broken("received a reply without a matching request".into())
@@ -344,9 +361,9 @@ impl ReplyReader {
 }
 
 fn encode_append_request(request: AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
-    // openraft checks that a stream's term is current before it reads the commit position. If this
-    // node is re-elected in between, the position belongs to the later term, and a follower still in
-    // the old term would apply entries that have since been overwritten.
+    // openraft checks that a stream's term is current before it reads the commit position. If this node is re-elected
+    // in between, the position belongs to the later term. A follower still in the old term would then apply entries
+    // that have since been overwritten, so such a position is omitted.
     let committed = request
         .leader_commit
         .filter(|committed| committed.leader_id <= request.vote.leader_id);
@@ -452,7 +469,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         };
         loop {
             let parts_before = parts_sent.load(Ordering::Relaxed);
-            // Behind the last part the receiver syncs and loads, and nothing moves meanwhile.
+            // After the last chunk, the receiver syncs and loads the snapshot. No parts are sent during that time, so a
+            // longer timeout applies.
             let stall_timeout = match all_read.load(Ordering::Relaxed) {
                 false => self.settings.snapshot_stall_timeout,
                 true => self.settings.snapshot_install_timeout,
@@ -467,7 +485,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
                         return Ok(SnapshotResponse::new(convert::vote_from_pb(vote)));
                     }
                     Some(SnapshotReply::Start(resume_from)) => {
-                        // Said once; the reader begins there.
+                        // The reader task waits for this position before it sends the first chunk. Only the first such
+                        // reply is used.
                         resume_sender.take().map(|sender| sender.send(resume_from));
                         continue;
                     }
@@ -495,7 +514,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         };
         let target = self.member();
         let call = self.transport.transfer_leader(&target, message);
-        // The target waits for its log to be flushed before it answers.
+        // This uses the longer, hard timeout, because the transferee waits for its log to be synced before it replies.
         let reply = self
             .with_timeout(RPCTypes::TransferLeader, option.hard_ttl(), call)
             .await?;

@@ -1,10 +1,12 @@
+//! The channel on which openraft returns the result of a proposal.
+
 use openraft::OptionalSend;
 use tokio::sync::oneshot;
 
 use super::TypeConfig;
 
-/// Takes the fate of a proposal to whoever waits for it. Dropped without a word it means that the
-/// fate is unknown.
+/// Delivers the result of a proposal to its caller. If it is dropped without a result, the proposal's outcome is
+/// unknown.
 pub struct Responder<T>(oneshot::Sender<T>);
 
 impl<T> Responder<T> {
@@ -18,7 +20,7 @@ impl<T: OptionalSend + 'static> openraft::raft::responder::Responder<TypeConfig,
     for Responder<T>
 {
     fn on_complete(self, result: T) {
-        // Nobody may wait any more; that is their business.
+        // The caller may have stopped waiting.
         let _ = self.0.send(result);
     }
 }

@@ -1,4 +1,4 @@
-//! A snapshot on its way to another node, part by part.
+//! Reads a snapshot as a stream of parts for another node.
 
 use std::{
     sync::{
@@ -17,11 +17,14 @@ use trellis_rpc::pb::{self, snapshot_part::Part};
 use super::{RaftVote, state_machine::CHUNK_BYTES, vote_to_pb};
 use crate::{Snapshot, SnapshotFile, blocking, fail_stop};
 
-/// Parts of a snapshot that are read ahead of the connection.
+/// The number of parts that may be read before the connection has sent them.
 const READ_AHEAD_PARTS: usize = 4;
 
-/// Reads a snapshot part by part, beside everything else: the manifest, and the rest from where the
-/// receiver wants it. Ends early if nobody takes the parts.
+/// Spawns a task that produces the manifest, waits for `resume_from`, and then produces the chunks from that position,
+/// at no more than `bytes_per_second`.
+///
+/// The task sets `all_read` after the last chunk. It ends early if the returned receiver is dropped, and a read error
+/// stops the process.
 pub(super) fn read_parts(
     vote: RaftVote,
     snapshot: Arc<dyn Snapshot>,

@@ -1,3 +1,20 @@
+//! The adapter through which openraft applies committed entries and handles snapshots.
+//!
+//! For each entry with commands, [`StateMachine`] decodes them, applies them to the queue's [`Machine`], passes the
+//! changes to the [`StateStore`], and reports the outcome to the [`ApplyObserver`].
+//!
+//! Entries are applied in *rounds*. A round ends when no further entry is available, when the store has no capacity, or
+//! after [`ROUND_ENTRIES_MAX`] entries. The applied index is then published, and the observer sends its collected
+//! replies (ADR 0002).
+//!
+//! Invariants:
+//! - Readers of the machine see only whole entries, because each is applied under the machine's write lock.
+//! - An entry that raises the feature level beyond this binary's is not applied, and neither is any later one.
+//! - A store error or a panic while applying stops the process.
+//!
+//! Lock order: the machine, then the locks of the store or the observer, because an entry is recorded and reported
+//! while the machine's lock is held.
+
 use std::{
     future::pending,
     io,
@@ -28,24 +45,23 @@ use crate::{
     StateStore, UnsupportedLevelError, blocking, blocking::run_long_work, fail_stop,
 };
 
-/// Entries after which sockets are served even if more are at hand: a long replay must not hold
-/// back the first answers.
+/// The maximum number of entries in a round, so that a long backlog does not delay the replies to its first entries.
 const ROUND_ENTRIES_MAX: usize = 64;
-/// How a snapshot is cut when it is copied or sent.
+/// The size of the chunks in which a snapshot is copied or sent.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// The machine where others may look at it, and how far it is.
+/// The state machine and its progress, shared between the apply task and readers.
 pub(crate) struct AppliedState {
     pub(crate) machine: RwLock<Machine>,
-    /// The last entry that `machine` has taken in; moves only under its lock, so that both are of one
-    /// moment to whoever holds it.
+    /// The index of the last entry that `machine` includes. It changes only while the machine's lock is held, so a
+    /// reader with that lock gets an index that matches the state.
     pub(crate) machine_index: AtomicU64,
-    /// What is published at the end of a round.
+    /// The applied index, as published at the end of each round.
     pub(crate) published_index: watch::Sender<u64>,
-    /// The last entry that changed queue settings, documents such as tokens, or the routing table.
+    /// The index of the last entry that changed queue settings, documents such as tokens, or the routing table.
     pub(crate) config_index: watch::Sender<u64>,
-    /// Set when the cluster goes beyond what this binary understands. Apply stands still before that
-    /// entry from then on, and the process has to end.
+    /// Set when an entry or a snapshot requires a feature level that this binary does not support. It is not applied,
+    /// and the process must end.
     pub(crate) unsupported_level: watch::Sender<Option<UnsupportedLevelError>>,
 }
 
@@ -56,41 +72,38 @@ fn is_configuration(change: &Change) -> bool {
     )
 }
 
-/// A snapshot on its way out of or into a state store.
+/// The snapshot data that openraft passes between the state machine and the network.
 pub enum SnapshotHandle {
-    /// Made before the first entry: there is nothing to carry.
+    /// A snapshot that was requested before the first entry was applied, and so has no data.
     Empty,
-    /// One of this node.
+    /// A snapshot in this node's store.
     Local(Arc<dyn Snapshot>),
-    /// One that came from the leader; complete and verified.
+    /// A snapshot from the leader that has been downloaded and verified.
     Received {
-        /// What holds it.
+        /// The finished receiver, which holds the files.
         snapshot: Box<dyn SnapshotReceiver>,
-        /// Set when it has taken the state's place, on disk. openraft takes none that this node has
-        /// committed already, and says the same of it.
+        /// Set once the snapshot has durably replaced the state. openraft skips a snapshot whose entries this node has
+        /// already committed, and its response does not distinguish the two cases.
         installed: Arc<AtomicBool>,
     },
 }
 
-/// A snapshot as openraft handles it.
+/// openraft's snapshot type, which combines metadata with a [`SnapshotHandle`].
 pub type RaftSnapshot = openraft::Snapshot<super::LeaderId, NodeId, MemberInfo, SnapshotHandle>;
 
-/// Applies committed entries: machine, then store, then listener.
+/// Applies each committed entry to the machine, then records it in the store, then notifies the observer.
 pub struct StateMachine {
     applied: Arc<AppliedState>,
     store: Arc<dyn StateStore>,
-    // Never locked: it only makes the whole thing `Sync`, which openraft wants.
+    // This is never locked. The mutex only makes the struct `Sync`, which openraft requires.
     observer: Mutex<Box<dyn ApplyObserver>>,
+    /// The last applied entry.
     position: Option<Position>,
     membership: Membership,
 }
 
 impl StateMachine {
-    /// Loads what `store` holds and shows it to `listener`.
-    ///
-    /// # Errors
-    ///
-    /// The store cannot be read.
+    /// Loads the state from `store` and reports it to `observer`.
     pub fn open(store: Arc<dyn StateStore>, observer: Box<dyn ApplyObserver>) -> io::Result<Self> {
         let loaded = store.load()?;
         let index = loaded.applied.map_or(0, |position| position.index);
@@ -115,7 +128,7 @@ impl StateMachine {
         self.applied.clone()
     }
 
-    /// Looks at the machine between two entries.
+    /// Runs `read` on the machine under its read lock.
     pub(crate) fn with_machine<R>(&self, read: impl FnOnce(&Machine) -> R) -> R {
         read(&self.applied.machine.read())
     }
@@ -221,7 +234,7 @@ impl StateMachine {
                 self.applied
                     .unsupported_level
                     .send_replace(Some(level_error));
-                // Neither applied nor recorded, so that a newer binary goes on from here.
+                // Wait forever without applying or recording the entry, so that a newer binary can resume from it.
                 pending::<()>().await;
             }
             if !self.store.has_capacity() {
@@ -246,7 +259,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// A panic in the apply task would leave the rest of the process talking.
+    /// Stops the process after a panic. Otherwise only the apply task would end, and the node would keep responding to
+    /// clients and peers.
     fn stop_after_panic(&self) -> io::Error {
         let last_applied = self.position.unwrap_or_default();
         stop_on_error(
@@ -255,6 +269,7 @@ impl StateMachine {
         )
     }
 
+    /// Publishes the applied index and, if it has changed, notifies the observer.
     fn end_round(&mut self) {
         let index = self.position.map_or(0, |position| position.index);
         let advanced = self.applied.published_index.send_if_modified(|published| {
@@ -267,8 +282,8 @@ impl StateMachine {
         }
     }
 
-    /// Writes a snapshot of this node into a receiver of the same store: how a state that is older
-    /// than its newest snapshot catches up at start.
+    /// Copies a local snapshot into a receiver of the same store, so that it can be installed. This is needed at
+    /// startup if the stored state is older than the latest snapshot.
     async fn copy_snapshot(
         &self,
         snapshot: Arc<dyn Snapshot>,
@@ -320,7 +335,7 @@ impl StateMachine {
                 .store(expected.index, Ordering::Relaxed);
             std::mem::replace(&mut *machine, loaded.machine)
         };
-        // Millions of jobs take a while to forget.
+        // Freeing millions of jobs takes a while, so it must not run on the apply task.
         tokio::spawn(blocking(move || {
             drop(old);
             Ok(())
@@ -333,11 +348,11 @@ impl StateMachine {
     }
 }
 
-/// Jobs that an entry may move before it counts as long: a few milliseconds.
+/// An entry that can move more jobs than this may take longer than a few milliseconds.
 const LONG_APPLY_JOBS: u64 = 5_000;
 
-/// Whether the work of an entry has no small bound: a kick moves as many jobs as it says, and an
-/// origin ends with all its sessions. Heartbeats must not wait for that.
+/// Returns whether applying `entry` may take long enough to delay heartbeats on the same thread. A kick moves up to
+/// `bound` jobs, and a leader command can end all sessions of a node.
 fn may_take_long(entry: &trellis_queue::Entry) -> bool {
     match &entry.content {
         EntryContent::Leader(commands) => commands
@@ -350,7 +365,7 @@ fn may_take_long(entry: &trellis_queue::Entry) -> bool {
                     Command::Kick { bound, .. } | Command::KickChunk { bound, .. } => {
                         u64::from(*bound)
                     }
-                    // Looks at every key, and may let all who wait have something.
+                    // These commands can visit every message key and serve every blocked reserve.
                     Command::SetQueue(_) | Command::DropQueue(_) => LONG_APPLY_JOBS + 1,
                     _ => 0,
                 })
@@ -360,8 +375,8 @@ fn may_take_long(entry: &trellis_queue::Entry) -> bool {
     }
 }
 
-/// Whether the cluster stays within what this binary understands. Every entry of a higher level stands
-/// behind the one that raised it.
+/// Fails if `entry` raises the feature level beyond what this binary supports. No other check is needed, because
+/// entries that require a level follow the entry that set it.
 fn check_feature_level(entry: &Entry) -> Result<(), UnsupportedLevelError> {
     let EntryPayload::Normal(payload) = entry.payload() else {
         return Ok(());
@@ -375,11 +390,8 @@ fn check_feature_level(entry: &Entry) -> Result<(), UnsupportedLevelError> {
 }
 
 impl LoadedState {
-    /// Applies an entry of the log, for who looks at the state of a node that does not run.
-    ///
-    /// # Errors
-    ///
-    /// That the cluster went beyond what this binary understands.
+    /// Applies a log entry without a store or an observer, for offline tools that inspect a stopped node. Fails if the
+    /// entry sets an unsupported feature level.
     pub fn replay(&mut self, entry: Entry) -> Result<(), UnsupportedLevelError> {
         check_feature_level(&entry)?;
         let position = entry.position();
@@ -402,8 +414,10 @@ impl LoadedState {
     }
 }
 
-/// What a payload asks of the machine: usually one entry. The leader's commands go before batches.
-/// What cannot be decoded, though a leader has let it pass, is left out by every node equally.
+/// Decodes a payload into entries for the machine: one for the leader commands, then one for the batches. Usually only
+/// one is needed. An empty payload yields an entry that only advances the time.
+///
+/// A command or batch that cannot be decoded is logged and skipped, identically on every node.
 fn decode_entries(position: Position, payload: Payload) -> Vec<trellis_queue::Entry> {
     let Payload {
         timestamp,
@@ -436,7 +450,7 @@ fn decode_entries(position: Position, payload: Payload) -> Vec<trellis_queue::En
     entries
 }
 
-/// An error of the state store is a failed disk.
+/// Treats an error of the state store as a disk failure, which stops the process.
 fn stop_on_error(operation: &str, error: io::Error) -> io::Error {
     fail_stop(format_args!("{operation}: {error}"));
     error
@@ -466,7 +480,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        // Called between applies: what is frozen here is exactly one position.
+        // openraft calls this between two entries, so the frozen state has exactly one position.
         let pending = self.position.map(|_| {
             let machine = self.applied.machine.read();
             self.store.begin_snapshot(&machine)
@@ -496,9 +510,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Writes down what was frozen between two applies, beside apply.
+/// Writes a snapshot of a frozen state, concurrently with `apply`.
 pub struct SnapshotBuilder {
-    // Never locked, like the listener. Nothing if there was no entry yet.
+    // The mutex is never locked, and only makes the struct `Sync`. The value is `None` if no entry has been applied
+    // yet.
     pending: Mutex<Option<PendingSnapshot>>,
 }
 
@@ -526,7 +541,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-/// Design 10.4: position and membership come from the snapshot itself.
+/// Wraps a snapshot for openraft. The position and membership come from the snapshot itself (design 10.4).
 fn to_raft_snapshot(snapshot: Arc<dyn Snapshot>) -> io::Result<RaftSnapshot> {
     Ok(RaftSnapshot {
         meta: SnapshotMeta {

@@ -1,3 +1,5 @@
+//! An in-memory Raft log that simulates slow, stalled and failing syncs, and power failures.
+
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt::Debug,
@@ -17,12 +19,10 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::raft::{Entry, LogId, RaftVote, TypeConfig};
 
-/// Bytes of entries that are read in one go for one follower.
+/// The maximum size of the entries in one read for replication. A single larger entry is still returned.
 const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// A log in memory that tells apart what is written and what is synced.
-///
-/// Clones are the same log.
+/// A Raft log in memory that distinguishes appended entries from synced ones. Clones share the log.
 #[derive(Clone, Default)]
 pub struct MemoryLog(Arc<Mutex<Inner>>, Arc<Notify>);
 
@@ -32,39 +32,38 @@ struct Inner {
     purged: Option<LogId>,
     vote: Option<RaftVote>,
     committed: Option<LogId>,
-    /// The last entry that a power cut leaves.
+    /// The last entry that would survive a power failure.
     synced: Option<LogId>,
+    /// The commit position that would survive a power failure.
     synced_committed: Option<LogId>,
-    /// Written, not synced, oldest first.
+    /// The appends that are waiting for their sync, oldest first.
     pending: VecDeque<UnsyncedAppend>,
     sync_delay: Duration,
     syncs_held: bool,
     syncs_fail: bool,
-    /// The power is off: no sync ends any more.
+    /// Set by a simulated power failure, after which no sync completes.
     crashed: bool,
 }
 
-/// One append that is not synced.
 struct UnsyncedAppend {
-    /// Its last entry.
+    /// The last entry of the log after this append.
     last: Option<LogId>,
-    /// Whom to tell.
+    /// Notifies openraft when the sync has completed or failed.
     callback: IOFlushed<TypeConfig>,
     appended_at: Instant,
 }
 
 impl MemoryLog {
-    /// An empty log.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// From now on every sync takes so long.
+    /// Makes each later sync take `delay`.
     pub fn delay_syncs(&self, delay: Duration) {
         self.0.lock().sync_delay = delay;
     }
 
-    /// From now on no sync ends, that of a vote included, until they are released again.
+    /// Blocks all syncs, including those of votes, or releases them again.
     pub fn hold_syncs(&self, hold: bool) {
         let mut inner = self.0.lock();
         inner.syncs_held = hold;
@@ -74,7 +73,7 @@ impl MemoryLog {
         self.1.notify_waiters();
     }
 
-    /// How long the oldest append has been waiting for its sync; `None` if none is.
+    /// Returns how long the oldest unsynced append has been waiting, or `None` if all are synced.
     pub fn oldest_write_age(&self) -> Option<Duration> {
         let inner = self.0.lock();
         inner
@@ -83,12 +82,12 @@ impl MemoryLog {
             .map(|write| write.appended_at.elapsed())
     }
 
-    /// Appends that are not synced.
+    /// Returns the number of appends that are waiting for their sync.
     pub fn unsynced_appends(&self) -> usize {
         self.0.lock().pending.len()
     }
 
-    /// Waits as long as a sync takes now.
+    /// Simulates the sync of a vote or a truncation, subject to the injected faults.
     async fn wait_for_sync(&self) -> io::Result<()> {
         let delay = self.0.lock().sync_delay;
         if !delay.is_zero() {
@@ -109,25 +108,26 @@ impl MemoryLog {
         }
     }
 
-    /// From now on every sync fails.
+    /// Makes all later syncs fail.
     pub fn fail_syncs(&self) {
         self.0.lock().syncs_fail = true;
     }
 
-    /// The power goes: the log that is found afterwards. What was not synced is lost. The old
-    /// instance ends no sync any more; whoever still uses it must not be heard by others.
+    /// Simulates a power failure, and returns the log that a restart would find. Unsynced entries are lost.
+    ///
+    /// This instance completes no more syncs. The caller must disconnect any node that still uses it from the network.
     pub fn crash(&self) -> Self {
         self.crash_keeping(0)
     }
 
-    /// As [`Self::crash`], but the first `kept` of the appends that were not synced have reached the
-    /// disk all the same, whole; what of the next one did is a torn tail, which a start throws away.
+    /// Like [`Self::crash`], but the first `kept` unsynced appends survive whole. A real log would discard a partly
+    /// written append at startup, so none is simulated.
     pub fn crash_keeping(&self, kept: usize) -> Self {
         self.0.lock().crashed = true;
         self.copy_keeping(kept)
     }
 
-    /// What somebody has who copies the disk at this moment; the log goes on.
+    /// Returns the synced part of the log, as a copy of the disk would contain it. This log continues to work.
     pub fn copy(&self) -> Self {
         self.copy_keeping(0)
     }
@@ -157,7 +157,7 @@ impl MemoryLog {
         Self(Arc::new(Mutex::new(copy)), Arc::default())
     }
 
-    /// The indexes of the first and the last entry that is there.
+    /// Returns the indexes of the first and last entries, or `None` if the log has no entries.
     pub fn index_range(&self) -> Option<(u64, u64)> {
         let inner = self.0.lock();
         let first = inner.entries.first_key_value()?.0;
@@ -174,7 +174,7 @@ impl Inner {
             .or(self.purged)
     }
 
-    /// Ends all syncs under way, oldest first.
+    /// Completes all pending syncs, oldest first, unless syncs are held or the log has crashed.
     fn sync_all(&mut self) {
         while !self.syncs_held && !self.crashed && self.sync_one() {}
     }
@@ -187,7 +187,7 @@ impl Inner {
             callback.io_completed(Err(io::Error::other("injected sync failure")));
             return true;
         }
-        // A truncation may have come in between.
+        // The log may have been truncated since this append.
         self.synced = self.synced.max(last).min(self.last());
         self.synced_committed = self.committed.min(self.synced);
         callback.io_completed(Ok(()));
@@ -287,7 +287,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
     }
 }
 
-/// Reads a [`MemoryLog`].
+/// The reader that openraft uses for a [`MemoryLog`].
 #[derive(Clone)]
 pub struct MemoryLogReader(Arc<Mutex<Inner>>);
 

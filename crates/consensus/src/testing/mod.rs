@@ -1,5 +1,4 @@
-//! Log, state and network in memory, with switches for their faults: for tests of everything above
-//! the disk, in this crate and others.
+//! An in-memory log, state store and network with fault injection, for tests in this crate and others.
 
 mod log;
 mod network;

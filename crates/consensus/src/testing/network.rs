@@ -1,3 +1,5 @@
+//! An in-process network for Raft messages, with simulated partitions and process exits.
+
 use std::{
     collections::{HashMap, HashSet},
     future::Future,
@@ -13,18 +15,17 @@ use trellis_types::NodeId;
 
 use crate::{Member, RaftInbound, Transport, TransportError, TransportResult};
 
-/// A network within one process. Cables can be cut and mended; like TCP, what is under way waits
-/// for the mending.
-///
-/// Clones are the same network.
+/// A network within one process, whose links can be cut in either direction. As with TCP, a message on a cut link is
+/// not lost but waits until the link is healed. Clones share the network.
 #[derive(Clone, Default)]
 pub struct LocalNetwork(Arc<Inner>);
 
 struct Inner {
     nodes: Mutex<HashMap<NodeId, RaftInbound>>,
-    /// How many processes of a node have gone. What such a process still sends gets nowhere.
+    /// How often each node has been detached. A transport that was created before its node's latest exit can no longer
+    /// send.
     exit_counts: Mutex<HashMap<NodeId, u64>>,
-    /// From whom to whom nothing gets.
+    /// The cut links, as pairs of sender and receiver.
     cuts: watch::Sender<HashSet<(NodeId, NodeId)>>,
 }
 
@@ -39,7 +40,6 @@ impl Default for Inner {
 }
 
 impl LocalNetwork {
-    /// Nobody is there yet.
     pub fn new() -> Self {
         Self::default()
     }
@@ -53,7 +53,7 @@ impl LocalNetwork {
             .unwrap_or_default()
     }
 
-    /// What this process of `node` talks to others with.
+    /// Returns a transport for the current process of `node`. It stops working when the node is detached.
     pub fn transport(&self, node: NodeId) -> Arc<dyn Transport> {
         Arc::new(LocalTransport {
             network: self.clone(),
@@ -62,25 +62,25 @@ impl LocalNetwork {
         })
     }
 
-    /// `node` is reachable from now on.
+    /// Makes `node` reachable by delivering its messages to `inbound`.
     pub fn attach(&self, node: NodeId, inbound: RaftInbound) {
         self.0.nodes.lock().insert(node, inbound);
     }
 
-    /// The process of `node` is gone; connections to it are refused.
+    /// Simulates the exit of the node's process. Calls to it are refused, and its existing transports fail.
     pub fn detach(&self, node: NodeId) {
         self.0.nodes.lock().remove(&node);
         *self.0.exit_counts.lock().entry(node).or_default() += 1;
     }
 
-    /// Nothing gets from `from` to `to` any more.
+    /// Blocks messages from `from` to `to`. The other direction is unaffected.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.0.cuts.send_modify(|cuts| {
             cuts.insert((from, to));
         });
     }
 
-    /// Nothing gets to or from `node` any more; it does not notice.
+    /// Cuts the links between `node` and all attached nodes, in both directions. Calls hang instead of failing.
     pub fn isolate(&self, node: NodeId) {
         let others: Vec<_> = self.0.nodes.lock().keys().copied().collect();
         for other in others.into_iter().filter(|other| *other != node) {
@@ -89,25 +89,26 @@ impl LocalNetwork {
         }
     }
 
-    /// Every cable is whole again.
+    /// Restores all cut links.
     pub fn heal(&self) {
         self.0.cuts.send_modify(HashSet::clear);
     }
 }
 
+/// The [`Transport`] of one simulated process.
 #[derive(Clone)]
 struct LocalTransport {
     network: LocalNetwork,
     from: NodeId,
-    /// How many processes of `from` had gone before this one came.
+    /// The exit count of `from` when this transport was created.
     exit_count: u64,
 }
 
 impl LocalTransport {
-    /// Waits until something gets from `from` to `to`.
+    /// Waits until the link from `from` to `to` is not cut.
     async fn wait_for_link(&self, from: NodeId, to: NodeId) {
         let mut cuts = self.network.0.cuts.subscribe();
-        // The sender lives in the network itself.
+        // This cannot fail, because the network owns the channel's sender.
         let _ = cuts.wait_for(|cuts| !cuts.contains(&(from, to))).await;
     }
 
@@ -119,7 +120,7 @@ impl LocalTransport {
         inbound.ok_or_else(|| TransportError::Unreachable("connection refused".into()))
     }
 
-    /// A process that is gone has taken its connections with it, even if another has its place.
+    /// Fails if either process has exited since `inbound` was obtained, even if the node has restarted.
     fn check_connection(&self, to: NodeId, inbound: &RaftInbound) -> TransportResult<()> {
         match self.connect(to)?.is_same_instance(inbound) {
             true => Ok(()),
@@ -127,7 +128,7 @@ impl LocalTransport {
         }
     }
 
-    /// A stream there and one back.
+    /// Makes a bidirectional streaming call. Each message waits for its link, and fails if either process has exited.
     fn call_streaming<A, B>(
         &self,
         to: &Member,

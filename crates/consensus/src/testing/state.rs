@@ -1,3 +1,5 @@
+//! An in-memory state store that simulates delayed and failing writes, and power failures.
+
 use std::{
     any::Any,
     collections::{BTreeMap, VecDeque},
@@ -22,12 +24,11 @@ use crate::{
     SnapshotFile, SnapshotReceiver, StateStore,
 };
 
-/// Windows that may wait before apply has to, unless a test says otherwise.
+/// The default number of unwritten windows at which `apply` must wait.
 const WINDOWS_MAX: usize = 1_000;
 
-/// A state mirror in memory that is written behind apply, one window per entry.
-///
-/// Clones are the same mirror.
+/// A [`StateStore`] in memory. Each entry's changes form one window, which becomes durable once the log is synced up to
+/// that entry. Clones share the store.
 #[derive(Clone, Default)]
 pub struct MemoryState(Arc<Shared>);
 
@@ -39,23 +40,25 @@ struct Shared {
 
 #[derive(Default)]
 struct Inner {
-    /// What a power cut leaves.
+    /// The state that would survive a power failure.
     durable: StoredState,
+    /// The windows that are not written yet, oldest first.
     windows: VecDeque<Window>,
-    /// Every body that the machine knows of.
+    /// The bodies of the state machine's jobs, including those in unwritten windows.
     bodies: BTreeMap<JobId, Bytes>,
-    /// Jobs that the last entry ended: who was told of them by the same entry may still owe them.
+    /// The jobs that the last entry deleted. Their bodies are kept until the next entry, because replies to that entry
+    /// may still pin them.
     deleted_jobs: Vec<JobId>,
     log_flushed: Option<u64>,
     snapshot: Option<Arc<MemorySnapshot>>,
-    /// Counts installed snapshots, so that a build which one has overtaken notices.
+    /// Counts installed snapshots, so that a snapshot in progress notices that the state was replaced.
     install_count: u64,
     windows_held: bool,
     writes_fail: bool,
     windows_max: Option<usize>,
 }
 
-/// A whole state.
+/// A complete state at one log position.
 #[derive(Clone, Default)]
 struct StoredState {
     rows: BTreeMap<Key, Row>,
@@ -65,10 +68,10 @@ struct StoredState {
     membership: Membership,
 }
 
-/// The keys and values of message history.
+/// The encoded keys and values of the message history.
 type HistoryRecords = BTreeMap<Vec<u8>, Bytes>;
 
-/// What one entry changed.
+/// The changes of one entry. A row of `None` is a deletion.
 struct Window {
     applied: Position,
     membership: Option<Membership>,
@@ -90,7 +93,7 @@ impl Window {
 }
 
 impl Inner {
-    /// The history as it is once all windows are written.
+    /// Returns the message history, including the windows that are not written yet.
     fn history(&self) -> HistoryRecords {
         let mut records = self.durable.history.clone();
         for window in &self.windows {
@@ -101,28 +104,27 @@ impl Inner {
 }
 
 impl MemoryState {
-    /// An empty state.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// From now on no window is written, until they are released again.
+    /// Blocks the writing of windows, or releases it again.
     pub fn hold_windows(&self, hold: bool) {
         self.0.inner.lock().windows_held = hold;
         self.write_windows();
     }
 
-    /// From now on apply waits when so many windows are not written.
+    /// Makes `apply` wait while `max` windows are unwritten.
     pub fn set_windows_max(&self, max: usize) {
         self.0.inner.lock().windows_max = Some(max);
     }
 
-    /// From now on every record fails.
+    /// Makes all later calls to [`StateStore::record`] fail.
     pub fn fail_records(&self) {
         self.0.inner.lock().writes_fail = true;
     }
 
-    /// The power goes: the state that is found afterwards. Windows that were not written are lost.
+    /// Returns the store that a restart after a power failure would find. Unwritten windows are lost.
     pub fn crash(&self) -> Self {
         let inner = self.0.inner.lock();
         let recovered = Inner {
@@ -137,7 +139,7 @@ impl MemoryState {
         }))
     }
 
-    /// How far a power cut would leave it.
+    /// Returns the last entry whose changes would survive a power failure.
     pub fn durable_position(&self) -> Option<Position> {
         self.0.inner.lock().durable.applied
     }
@@ -145,7 +147,7 @@ impl MemoryState {
     fn write_windows(&self) {
         let mut inner = self.0.inner.lock();
         while let Some(window) = inner.windows.front() {
-            // Design 10.2: the mirror never holds what the log might lose.
+            // The stored state must not include entries that the log could still lose (design 10.2).
             if inner.windows_held || inner.log_flushed < Some(window.applied.index) {
                 break;
             }
@@ -191,7 +193,8 @@ impl StoredState {
         })
     }
 
-    /// One file: the head, the number of rows, the rows, the same for history, the bodies.
+    /// Encodes the state as one file of length-prefixed parts: the header, the row count and rows, the history count
+    /// and records, and the bodies.
     fn encode(&self) -> Bytes {
         let header = pb::SnapshotManifest {
             position: self.applied.map(Into::into),
@@ -364,7 +367,7 @@ impl StateStore for MemoryState {
         };
         let shared = self.0.clone();
         Ok(async move {
-            // Elsewhere this is the flush of the frozen window: not before the log is durable.
+            // The real store writes the frozen window at this point, which must also wait until the log is synced.
             let position = frozen.applied.ok_or(io::ErrorKind::NotFound)?;
             loop {
                 let written = shared.written.notified();

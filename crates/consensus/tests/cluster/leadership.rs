@@ -1,4 +1,4 @@
-//! Who leads, and who is kept from it.
+//! Tests of elections, leadership transfers and the loss of a majority.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ async fn when_the_leader_stops_another_takes_over_and_nothing_is_lost() {
     cluster.shutdown().await;
 }
 
-/// Several huge bodies at once keep every disk busy for longer than an election takes.
+/// Several huge bodies can keep every disk busy for longer than the election timeout (ADR 0003).
 #[tokio::test(start_paused = true)]
 async fn slow_disks_depose_no_leader_and_nothing_is_acknowledged_unsynced() {
     let mut cluster = Cluster::with_nodes(3).await;
@@ -74,8 +74,8 @@ async fn slow_disks_depose_no_leader_and_nothing_is_acknowledged_unsynced() {
     cluster.shutdown().await;
 }
 
-/// Of a vote Raft tells without an entry. Nodes that took that for writes that do not move never
-/// stood again, when a candidate had gone silent with the votes of all in its hand.
+/// After writing a vote, openraft reports no last entry. A node that mistook this for a stalled log would stop
+/// campaigning. If a candidate collected all votes and then failed, no node would ever campaign again.
 #[tokio::test(start_paused = true)]
 async fn writing_a_vote_does_not_reset_the_write_progress() {
     let mut cluster = Cluster::with_nodes(3).await;
@@ -149,7 +149,7 @@ async fn a_leader_without_a_majority_neither_reads_nor_writes() {
         "{write:?}"
     );
 
-    // Followers do not answer reads either; they name the leader.
+    // A follower provides no read index either. Its error names the leader.
     let new = cluster.leader_other_than(&[old]).await;
     cluster.network.heal();
     let follower = (1..=3).find(|id| *id != new).expect("three nodes");
@@ -218,7 +218,8 @@ async fn a_diverged_node_refuses_a_leadership_transfer() {
         .transfer_leader(NodeId(transferee))
         .await
         .expect("the leader does not know of the divergence");
-    // Whoever leads next has had to be elected: a leader that hands over takes nothing more.
+    // The old leader accepts no proposals once the transfer has started, so the next leader must win a regular
+    // election.
     let later_term = |role: &Role| role.leader_term().filter(|new| *new > term);
     eventually("next leader", || {
         match cluster

@@ -1,4 +1,4 @@
-//! Stories of clusters in memory.
+//! Tests of replication, crashes and `apply` in an in-memory cluster.
 
 mod leadership;
 mod levels;
@@ -85,7 +85,7 @@ async fn a_proposal_for_an_earlier_term_is_refused() {
         "{refused:?}"
     );
 
-    // The network hides the leader; another leads; the old one comes back and hears of it.
+    // Isolate the leader until another is elected, then reconnect it so that it learns of the new term.
     cluster.network.isolate(NodeId(old));
     cluster.leader_other_than(&[old]).await;
     cluster.network.heal();
@@ -138,7 +138,7 @@ async fn a_proposal_in_flight_at_shutdown_has_an_unknown_outcome() {
 async fn a_power_cut_of_all_loses_nothing_that_was_acknowledged() {
     let mut cluster = Cluster::with_nodes(3).await;
     for node in cluster.nodes.values() {
-        // The mirrors stay far behind, and disks take their time.
+        // The stored states stop advancing and log syncs are slow, so recovery depends on the logs.
         node.state.hold_windows(true);
         node.log.delay_syncs(Duration::from_millis(2));
     }

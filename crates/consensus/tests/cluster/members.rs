@@ -1,4 +1,4 @@
-//! Who is let in, replaced and removed.
+//! Tests of adding, replacing and removing members.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +53,7 @@ async fn a_new_learner_gets_a_snapshot_and_then_the_log() {
     );
     assert_eq!(newcomer.consensus.membership(), consensus.membership());
 
-    // It was sent what it needs for its bodies, and survives on its own.
+    // The snapshot must include the job bodies, and the learner must be able to restart from it.
     let job = newcomer.consensus.with_machine(|machine| {
         machine
             .peek_ready(&trellis_types::TubeName::default_tube())
@@ -111,7 +111,7 @@ async fn a_dead_voter_is_replaced_in_one_change() {
         expected
     );
     assert_eq!(membership.members[&NodeId(4)], member(4));
-    // Nothing is left to finish, and saying so does no harm.
+    // Finishing a change that is already complete has no effect.
     consensus.finish_joint().await.expect("nothing to finish");
     assert_eq!(consensus.membership().voters, vec![expected]);
     let index = cluster.put(5).await;
@@ -119,7 +119,8 @@ async fn a_dead_voter_is_replaced_in_one_change() {
     cluster.shutdown().await;
 }
 
-/// Who still counted it could agree on something that the others never hear of (faults E40 and E41).
+/// A node that still counted the removed voter could form a majority with it, and commit entries that the other members
+/// never receive (faults E40 and E41).
 #[tokio::test(start_paused = true)]
 async fn a_removed_voter_stays_removed_after_all_nodes_restart() {
     let mut cluster = Cluster::with_nodes(3).await;
@@ -137,7 +138,8 @@ async fn a_removed_voter_stays_removed_after_all_nodes_restart() {
     cluster.wait_for_agreement(index).await;
 
     let remaining: Vec<u64> = cluster.nodes.keys().copied().collect();
-    // What is in the state is not read from the log again.
+    // Wait until the stored state includes the change, so that the restart reads the membership from the state instead
+    // of the log.
     for id in &remaining {
         let state = &cluster.node(*id).state;
         eventually("written state", || match state.durable_position() {

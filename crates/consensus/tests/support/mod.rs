@@ -1,4 +1,4 @@
-//! A cluster in one process: words for the stories in the files beside this folder.
+//! An in-process cluster and other fixtures for this crate's integration tests.
 
 #![allow(dead_code, reason = "every story uses some of the words")]
 
@@ -22,10 +22,10 @@ use trellis_types::{
     ConnectionId, Epoch, IncarnationId, NodeId, Priority, Seconds, Timestamp, TubeName,
 };
 
-/// Nothing in a test takes longer, however busy the machine is.
+/// The time limit for waits in the tests. It is generous, because the machine may be busy.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until `look` finds what it looks for; tells what it saw last when patience ends.
+/// Calls `poll` until it succeeds. After [`TEST_TIMEOUT`], this panics with the last error.
 pub(crate) async fn eventually<T>(
     description: &str,
     mut poll: impl FnMut() -> Result<T, String>,
@@ -42,7 +42,7 @@ pub(crate) async fn eventually<T>(
     }
 }
 
-/// What a listener has heard.
+/// The calls that a [`RecordingObserver`] has received.
 #[derive(Default)]
 pub(crate) struct ObservedEvents {
     pub(crate) applied: Vec<(Position, Outcome)>,
@@ -120,7 +120,7 @@ pub(crate) async fn build(
     )
     .await
     .expect("the log and the state can be loaded");
-    // So that every test has followers with and without delayed commit notices.
+    // Odd-numbered nodes report that they are idle, so that the tests cover both delayed and immediate commit notices.
     consensus.inbound().report_idle_with(move || id % 2 == 1);
     Node {
         consensus,
@@ -131,7 +131,7 @@ pub(crate) async fn build(
 }
 
 impl Cluster {
-    /// Nodes 1 to `count`, formed and running.
+    /// Starts the nodes 1 to `count` and initializes them as one Raft group.
     pub(crate) async fn with_nodes(count: u64) -> Self {
         let mut cluster = Self::empty();
         for id in 1..=count {
@@ -168,7 +168,7 @@ impl Cluster {
         &self.nodes[&id]
     }
 
-    /// The process ends in good order.
+    /// Shuts the node down cleanly and removes it from `nodes`.
     pub(crate) async fn stop(&mut self, id: u64) {
         self.network.detach(NodeId(id));
         if let Some(node) = self.nodes.remove(&id) {
@@ -176,16 +176,16 @@ impl Cluster {
         }
     }
 
-    /// The power of `id` goes and comes back.
+    /// Simulates a power failure of the node, and restarts it.
     pub(crate) async fn crash(&mut self, id: u64) {
-        // From this moment on nobody hears it.
+        // Detach the node first, so that it cannot acknowledge anything that the crash loses.
         self.network.detach(NodeId(id));
         let (log, state) = (self.node(id).log.crash(), self.node(id).state.crash());
         self.stop(id).await;
         self.start(id, log, state).await;
     }
 
-    /// Who leads in the newest term, once a majority acknowledges it.
+    /// Waits until a majority has acknowledged the leader of the highest term, and returns its ID.
     pub(crate) async fn leader(&self) -> u64 {
         self.leader_other_than(&[]).await
     }
@@ -212,8 +212,8 @@ impl Cluster {
             .collect()
     }
 
-    /// Has `payload` applied by whoever leads, and tells where. Whose fate is unknown is proposed
-    /// again: the machine knows a batch that it has seen.
+    /// Proposes `payload` to the current leader, and returns the index at which it was applied. Retrying after an
+    /// unknown outcome is safe, because the state machine skips duplicate batches.
     pub(crate) async fn propose(&self, payload: Payload) -> u64 {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
@@ -254,7 +254,7 @@ impl Cluster {
         .await;
     }
 
-    /// Puts `count` jobs, each in an entry of its own.
+    /// Puts `count` jobs, each in a separate entry, and returns the index of the last entry.
     pub(crate) async fn put(&mut self, count: u64) -> u64 {
         let mut index = 0;
         for _ in 0..count {
@@ -264,7 +264,7 @@ impl Cluster {
         index
     }
 
-    /// Waits until all (of `ids`) hold the same state, at or after `index`.
+    /// Waits until all running nodes have applied `index` and have the same state digest.
     pub(crate) async fn wait_for_agreement(&self, index: u64) {
         eventually("agreement", || {
             let states: Vec<_> = self
@@ -300,7 +300,7 @@ pub(crate) fn incarnation() -> IncarnationId {
     }
 }
 
-/// One batch of `count` puts.
+/// Returns a payload with one batch of `count` puts.
 pub(crate) fn put_batch(seq: u64, count: u64, body: &'static [u8]) -> Payload {
     let put = |connection| BatchItem {
         connection: ConnectionId(connection),

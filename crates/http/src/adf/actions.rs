@@ -1,5 +1,7 @@
-//! What each action is in a managed queue. The left end comes first: what was put there has a more urgent priority than what
-//! was put at the right end, and each has its place among its own.
+//! Maps Adf actions to commands on managed queues.
+//!
+//! The two ends of a queue are two adjacent priorities, of which the left one is delivered first. Within its priority,
+//! a message pushed left goes to the front and one pushed right goes to the back.
 
 use bytes::Bytes;
 use trellis_api::{Code, Problem};
@@ -11,15 +13,16 @@ use trellis_service::{AuditEntry, Caller, LocalQueues, delete_queue_and_messages
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::adf::{Action, Request, Success};
 
-/// Of what was put at the right end.
+/// The priority of messages that are pushed or returned to the right end.
 const RIGHT_PRIORITY: Priority = Priority(1 << 31);
-/// Of what was put at the left end, or returned to it.
+/// The priority of messages that are pushed or returned to the left end.
 const LEFT_PRIORITY: Priority = Priority((1 << 31) - 1);
 
-/// Seconds after which a queue goes on if whoever held it back has died.
+/// The length of the pause that [`return_to_front`] sets. It bounds the pause if this node fails before resuming the
+/// queue.
 const RETURN_PAUSE_SECONDS: u32 = 3;
 
-/// Done, or why not, in plain words.
+/// The result of an action, or the error text for the client.
 pub(super) type ActionResult = Result<Success, String>;
 
 /// One delivery of a message.
@@ -29,10 +32,11 @@ pub(super) struct Delivery {
     pub(super) attempt: u32,
 }
 
-/// The words of a problem for people who know nothing of the HTTP API.
+/// The error text for an Adf client, without advice that applies only to the HTTP API.
 pub(super) fn error_text(problem: &Problem, queue: &TubeName) -> String {
     match problem.code() {
-        // While a name is being reassigned, the detail has no advice for HTTP clients and explains that.
+        // Only the advice on creating a queue is replaced. While a name is being assigned to another group, the code is
+        // the same, but the detail has no such advice and is kept.
         Code::QueueNotFound if problem.reason() != problem.detail() => {
             format!("queue {queue} does not exist: create it with createqueue or a push")
         }
@@ -40,7 +44,7 @@ pub(super) fn error_text(problem: &Problem, queue: &TubeName) -> String {
     }
 }
 
-/// Puts messages into one queue, in their order. One that does not exist is made.
+/// Pushes messages to one queue in order, and returns one result for each. Creates the queue if it does not exist.
 pub(super) async fn push(
     local: &LocalQueues,
     queue: &TubeName,
@@ -92,8 +96,8 @@ pub(super) fn is_queue_not_found(problem: &Problem) -> bool {
     problem.code() == Code::QueueNotFound
 }
 
-/// Makes a queue in which a message may return as often as it likes; whether there was none. A plain tube becomes one
-/// with all that is in it.
+/// Creates a queue with unlimited retries and no retry delay. Returns false if it already exists. A plain tube is
+/// converted and keeps its jobs.
 pub(super) async fn create_queue(local: &LocalQueues, queue: &TubeName) -> Result<bool, Problem> {
     let command = SetQueue {
         tube: queue.clone(),
@@ -113,7 +117,8 @@ pub(super) async fn create_queue(local: &LocalQueues, queue: &TubeName) -> Resul
     }
 }
 
-/// Makes a tube a queue if there is one: what beanstalkd clients put there can be pulled, too.
+/// Converts an existing plain tube to a queue, so that Adf clients can pull the jobs that beanstalkd clients put there.
+/// Fails if no tube has this name.
 pub(super) async fn convert_tube(local: &LocalQueues, queue: &TubeName) -> Result<(), Problem> {
     match local.queue(queue).await?.0.is_some() {
         true => create_queue(local, queue).await.map(|_| ()),
@@ -121,7 +126,7 @@ pub(super) async fn convert_tube(local: &LocalQueues, queue: &TubeName) -> Resul
     }
 }
 
-/// What concerns a queue as a whole.
+/// Executes an action on a whole queue: `count`, `clear`, `createqueue` or `deletequeue`.
 pub(super) async fn run_queue_action(
     local: &LocalQueues,
     caller: &Caller,
@@ -156,7 +161,7 @@ pub(super) async fn run_queue_action(
             entry.finish_with(deleted.as_ref().map(|()| messages));
             deleted.map(|()| Success::Empty)
         }
-        // The others name a message.
+        // The callers handle pushes, pulls and settlements themselves.
         _ => Err(Problem::unexpected()),
     };
     result.map_err(|problem| error_text(&problem, queue))
@@ -171,7 +176,7 @@ async fn count(local: &LocalQueues, queue: &TubeName) -> Result<u64, Problem> {
     Ok(view.ready + view.delayed)
 }
 
-/// How a pulled message is finished.
+/// How `delete`, `rcancel` or `lcancel` settles a pulled message.
 pub(super) fn disposition_of(action: Action) -> Disposition {
     let release = |position, priority| Disposition::Release {
         delay_ms: 0,
@@ -185,7 +190,7 @@ pub(super) fn disposition_of(action: Action) -> Disposition {
     }
 }
 
-/// Finishes deliveries of one queue, one after the other. Whether each was still there to be finished.
+/// Settles deliveries of one queue in order, with one command. Returns for each whether the settlement took effect.
 pub(super) async fn settle(
     local: &LocalQueues,
     queue: &TubeName,
@@ -207,8 +212,10 @@ pub(super) async fn settle(
     Ok(settled.iter().map(is_settled).collect())
 }
 
-/// Returns messages to the left end of their queue, the first of them leftmost. Whoever waits there gets the first one, so
-/// nothing is delivered until all are back.
+/// Returns deliveries to the left end of their queue, so that the first of `messages` is leftmost.
+///
+/// They are released in reverse order. A waiting worker must not get one before all are back, or it would get the last
+/// one first.
 pub(super) async fn return_to_front(local: &LocalQueues, queue: &TubeName, messages: &[Delivery]) {
     let remaining_pause = async || {
         let name = queue.clone();
@@ -216,10 +223,11 @@ pub(super) async fn return_to_front(local: &LocalQueues, queue: &TubeName, messa
             .read_linearizable(move |replica| replica.machine.queue(&name, replica.now)?.paused)
             .await
     };
-    // From level 3 a queue delivers nothing before the end of the command.
+    // From feature level 3, a queue delivers nothing until the settle command ends. Below that level, the queue is
+    // paused for the release, unless it is paused already.
     let needs_pause =
         messages.len() > 1 && !local.at_level_3() && matches!(remaining_pause().await, Ok(None));
-    // Whatever fails here: they return all the same when their session ends.
+    // Errors are ignored, because the messages also return when their sessions end.
     if needs_pause {
         let _ = local.pause(queue, Seconds(RETURN_PAUSE_SECONDS)).await;
     }
@@ -229,7 +237,8 @@ pub(super) async fn return_to_front(local: &LocalQueues, queue: &TubeName, messa
         .map(|message| (*message, disposition_of(Action::LeftCancel)))
         .collect();
     let _ = settle(local, queue, reversed).await;
-    // A longer pause is an operator's.
+    // If the remaining pause is longer than the one set above, an operator has paused the queue meanwhile, and it stays
+    // paused.
     if needs_pause
         && matches!(remaining_pause().await, Ok(Some(remaining)) if remaining <= RETURN_PAUSE_SECONDS.into())
     {
@@ -237,7 +246,7 @@ pub(super) async fn return_to_front(local: &LocalQueues, queue: &TubeName, messa
     }
 }
 
-/// What a client hears of a message that it names and does not have.
+/// The error text for a settlement whose request ID has no reserved message.
 pub(super) fn not_pulled_error(id: &str) -> String {
     format!("no message is reserved by a pull with requestid {id:?}")
 }

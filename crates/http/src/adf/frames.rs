@@ -1,4 +1,4 @@
-//! What travels on an Adf client's WebSocket.
+//! Reads and writes the frames of an Adf WebSocket.
 
 use axum::{
     body::Bytes,
@@ -10,19 +10,21 @@ use trellis_wire::adf::Encoding;
 
 use crate::websocket::{ReadError, WebSocket, close_frame_for, protocol_error};
 
-/// Requests that are read before the first of them is carried out: those of one kind are one command.
+/// The maximum number of requests that are read before any is executed. Reading ahead lets consecutive pushes or
+/// settlements share one command.
 const READ_AHEAD_FRAMES_MAX: usize = limits::MESSAGES_PER_COMMAND_MAX;
-/// Bytes of them.
+/// Reading ahead also stops once the frames total this many bytes.
 const READ_AHEAD_BYTES_MAX: usize = 512 * 1024;
 
-/// What has arrived, and how the connection ends, if it does.
+/// The frames of one read, and whether the connection must end after them.
 #[derive(Default)]
 pub(super) struct ReceivedFrames {
     pub(super) frames: Vec<Bytes>,
+    /// `Some` if the connection must end. It contains the close frame to send, if any.
     pub(super) close: Option<Option<CloseFrame>>,
 }
 
-/// Takes along what has arrived by now.
+/// Collects `first` and the frames that can be read after it without waiting, up to the read-ahead limits.
 pub(super) fn read_available(
     encoding: Encoding,
     first: Option<Result<Message, ReadError>>,
@@ -67,7 +69,7 @@ pub(super) fn read_available(
     }
 }
 
-/// Whether the client takes it.
+/// Sends an encoded response in a text or binary frame. Returns false if the connection has failed.
 pub(super) async fn send_response(
     encoding: Encoding,
     socket: &mut WebSocket,

@@ -1,4 +1,4 @@
-//! `/queue/ACTION.json` and `/queue/ACTION.bin`
+//! Adf actions over HTTP: `/queue/ACTION.json` and `/queue/ACTION.bin`.
 
 use axum::{
     Extension,
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::api::admission::refuse_unread;
 
-/// What stands behind the question mark.
+/// The query parameters of an action.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct ActionQuery {
@@ -38,7 +38,7 @@ pub(super) async fn serve_action(
         Ok(body) => body,
         Err(problem) => return refuse_unread(problem, &headers),
     };
-    // The original server responds in JSON if there is no suffix.
+    // Adf.QueueServer responds in JSON if the path has no suffix.
     let parts = match segment.split_once('.').unwrap_or((&segment, "json")) {
         (action, "json") => Action::parse(action).zip(Some(Encoding::Json)),
         (action, "bin") => Action::parse(action).zip(Some(Encoding::Binary)),
@@ -59,7 +59,7 @@ pub(super) async fn serve_action(
         )
             .into_response();
     }
-    // Link checkers and proxies send HEAD, and every action but a count changes something.
+    // Link checkers and proxies send HEAD requests, which must change nothing. Only `count` is read-only.
     if method == Method::HEAD && action != Action::Count {
         return (
             StatusCode::METHOD_NOT_ALLOWED,
@@ -99,7 +99,7 @@ pub(super) async fn serve_action(
                 Ok(response) => response,
                 Err(error) => {
                     let error = Err(adf.on_encoding_error(&request, error).await);
-                    // Words can always be said.
+                    // Only a pulled body can fail to encode, so the error text cannot.
                     encoding
                         .encode_response(&request, &error)
                         .unwrap_or_default()

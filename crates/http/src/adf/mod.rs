@@ -1,5 +1,12 @@
-//! Adf.QueueServer's protocol, for clients that were written for it: a queue with a left and a right end, over WebSocket and
-//! HTTP, on a port of its own. Its queues are those of everybody else.
+//! The frontend for clients of Adf.QueueServer, another queue server (docs/adf.md). It has its own port and speaks
+//! WebSocket and HTTP.
+//!
+//! An Adf queue has a left end (the front) and a right end (the back). A client pushes to either end and pulls from the
+//! left. Each pull has a request ID that the client chooses. With that ID the client *settles* the message: `delete`
+//! acknowledges it, and `lcancel` and `rcancel` return it to the left or right end.
+//!
+//! Adf queues are ordinary managed queues, shared with the other protocols. This frontend serves only the queues of the
+//! node's own group.
 
 mod actions;
 mod frames;
@@ -27,11 +34,7 @@ pub use state::AdfSettings;
 use state::AdfState;
 
 impl ApiPort {
-    /// Speaks Adf.QueueServer's protocol, and nothing else, for as long as the process lives.
-    ///
-    /// # Errors
-    ///
-    /// The system's reason.
+    /// Serves the Adf protocol on this port, instead of the HTTP API, until the process ends.
     pub async fn run_adf(
         self,
         node: Arc<OnceLock<Node>>,

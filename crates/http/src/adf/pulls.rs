@@ -1,5 +1,11 @@
-//! Pulls over HTTP. They have no connection that would know of them, so the cluster remembers which delivery each got: its
-//! client may finish it at any node.
+//! Adf pulls over HTTP.
+//!
+//! A client settles a message by the request ID of its pull, possibly on another node, so no connection can hold that
+//! state. A pull therefore takes a lease, and stores a [`PullRecord`] as a replicated document (design 16.6) under a
+//! hash of the request ID.
+//!
+//! A record is valid only while its delivery is in flight. Settling deletes it. Records of deliveries that ended
+//! otherwise, such as by a timeout, are overwritten or swept later.
 
 use std::time::{Duration, Instant};
 
@@ -27,12 +33,12 @@ use super::{
     state::AdfState,
 };
 
-/// Between two looks for names whose deliveries are over.
+/// The minimum time between two sweeps of stale pull records on one node.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-/// Names that one look forgets.
+/// The maximum number of records that one sweep deletes.
 const SWEEP_RECORDS_MAX: usize = 1_000;
 
-/// What the cluster remembers of a pull.
+/// The delivery that a pull received. It is stored as JSON, so the field names are a format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PullRecord {
     queue: TubeName,
@@ -45,7 +51,7 @@ impl PullRecord {
         serde_json::from_slice(value).ok()
     }
 
-    /// Whether its delivery goes on.
+    /// Whether the message is still in flight with this attempt.
     fn is_in_flight(&self, machine: &Machine) -> bool {
         let message = machine.message(JobId(self.job));
         message.is_some_and(|message| {
@@ -66,7 +72,8 @@ fn document_name(id: &str) -> String {
     format!("{first:016x}{second:016x}")
 }
 
-/// What is remembered under a request id, with its version, if its delivery goes on.
+/// Reads the record of a request ID. Returns the document's version, which is 0 if there is none, and the record if its
+/// delivery is still in flight.
 async fn find_record(local: &LocalQueues, id: &str) -> Result<(u64, Option<PullRecord>), Problem> {
     let name = document_name(id);
     let read = move |replica: &StateView<'_>| {
@@ -78,6 +85,7 @@ async fn find_record(local: &LocalQueues, id: &str) -> Result<(u64, Option<PullR
     Ok(local.read_linearizable(read).await?.unwrap_or_default())
 }
 
+/// Stores a record, or deletes it if `record` is `None`. Fails with a conflict unless the document has `version`.
 async fn write_record(
     local: &LocalQueues,
     name: &str,
@@ -94,13 +102,13 @@ fn id_in_use_error(id: &str) -> String {
     format!("a pull with requestid {id:?} is still in progress")
 }
 
-/// That a request id waits at this node.
+/// Marks a request ID as belonging to a pull that is in progress on this node, until it is dropped.
 struct WaitingIdGuard<'a>(&'a AdfState, &'a str);
 
 impl<'a> WaitingIdGuard<'a> {
     fn new(adf: &'a AdfState, id: &'a str) -> Option<Self> {
         let is_new = adf.waiting_ids.lock().insert(id.to_owned());
-        // Built only on success: dropping a guard takes the lock and removes the id.
+        // The guard is built only on success, because dropping it would remove the other pull's ID.
         is_new.then(|| Self(adf, id))
     }
 }
@@ -112,7 +120,8 @@ impl Drop for WaitingIdGuard<'_> {
 }
 
 impl AdfState {
-    /// Gets a message, or waits for one. The permit covers the memory of the response.
+    /// Pulls one message, waiting for it if necessary, and records the delivery. The permit covers the memory of the
+    /// response.
     pub(super) async fn pull(
         &self,
         caller: &Caller,
@@ -161,7 +170,7 @@ impl AdfState {
         Ok((success, permit))
     }
 
-    /// Remembers what a pull got, unless another one of that name was quicker.
+    /// Stores the record of a delivery. Fails if another pull with the same request ID already has a message in flight.
     async fn record_pull(&self, request: &Request, record: &PullRecord) -> Result<(), String> {
         let problem = |problem: Problem| error_text(&problem, &request.queue);
         self.sweep();
@@ -180,7 +189,8 @@ impl AdfState {
             )
             .await
             {
-                // Somebody forgot the old one, or took the name.
+                // The document changed since it was read: the stale record was deleted, or another pull took the ID.
+                // Read it again.
                 Err(error) if error.code() == Code::Conflict => {}
                 result => return result.map_err(problem),
             }
@@ -215,7 +225,8 @@ impl AdfState {
         Ok(delivered.into_iter().next())
     }
 
-    /// The message that was pulled can't be said in the client's encoding.
+    /// Returns a pulled message to the left end because the client's encoding cannot represent its body. The result is
+    /// the error text for the client.
     pub(super) async fn on_encoding_error(
         &self,
         request: &Request,
@@ -229,7 +240,7 @@ impl AdfState {
         }
     }
 
-    /// `delete`, `lcancel` and `rcancel`.
+    /// Executes `delete`, `lcancel` or `rcancel` for the message that was pulled with the request's ID.
     pub(super) async fn settle(&self, request: &Request, action: Action) -> ActionResult {
         let problem = |problem: Problem| error_text(&problem, &request.queue);
         let (version, record) = find_record(&self.local, &request.id)
@@ -242,7 +253,7 @@ impl AdfState {
         let settled = settle(&self.local, &record.queue, dispositions).await;
         match settled.map_err(problem)?[..] {
             [true] => {
-                // What is left is forgotten later.
+                // If this fails, a later sweep deletes the record.
                 let _ = write_record(&self.local, &document_name(&request.id), version, None).await;
                 Ok(Success::Empty)
             }
@@ -250,7 +261,8 @@ impl AdfState {
         }
     }
 
-    /// Forgets the names of pulls whose time was over, now and then.
+    /// Starts a background task that deletes records whose deliveries have ended, unless this node did so within
+    /// [`SWEEP_INTERVAL`].
     fn sweep(&self) {
         let now = Instant::now();
         let mut last_sweep = self.last_sweep.lock();
@@ -272,7 +284,7 @@ impl AdfState {
                     .collect::<Vec<_>>()
             });
             for (name, version) in expired.await.unwrap_or_default() {
-                // Another node may have been quicker, or the name is in use again.
+                // A conflict is harmless: another node has deleted the record, or the request ID is in use again.
                 let _ = write_record(&local, &name, version, None).await;
             }
         });

@@ -1,4 +1,11 @@
-//! `/queue/json` and `/queue/bin`: many pulls may wait on one connection, and what it holds returns when it closes.
+//! Adf over WebSocket: `/queue/json` and `/queue/bin`.
+//!
+//! A connection may have many pulls at once. Each waits in its own worker session, because a session can wait for only
+//! one pull at a time. The pulled message is reserved by that session without a timeout, so the session is kept, and
+//! reused for later pulls, until the connection ends.
+//!
+//! Within a queue, pulls get their responses in request order. When the connection closes, its unsettled messages
+//! return to the left end of their queues, in that same order.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -45,11 +52,11 @@ use crate::{
     websocket::{Upgrade, WebSocket, going_away, protocol_error},
 };
 
-/// Pulls of one connection that wait, or whose messages are not finished.
+/// The maximum number of a connection's pulls that are waiting or have an unsettled message.
 const PULLS_MAX: usize = 1_000;
-/// Bytes of their request ids.
+/// The maximum total size of the request IDs of a connection's pulls.
 const IDS_BYTES_MAX: usize = 1024 * 1024;
-/// A message without an end: only its connection ends a hold.
+/// The processing timeout of a WebSocket pull. The message stays reserved until it is settled or the connection ends.
 const NO_TIMEOUT: Seconds = Seconds(u32::MAX);
 
 pub(super) async fn open(
@@ -80,15 +87,18 @@ struct AdfConnection {
     adf: AdfState,
     caller: Caller,
     encoding: Encoding,
-    /// Those that are not finished, in the order in which they were asked.
+    /// The pulls that are waiting or unsettled, numbered in request order.
     pulls: BTreeMap<u64, PendingPull>,
     last_pull_number: u64,
+    /// The waits in progress. Each yields the number of its pull.
     waits: FuturesUnordered<BoxFuture<'static, (u64, PullOutcome)>>,
-    /// Sessions in which nobody waits. They hold what was pulled in them.
+    /// Worker sessions without a waiting pull. They must stay open, because they hold the reservations of their earlier
+    /// pulls.
     idle_workers: Vec<Worker>,
-    /// Ends all waits.
+    /// Set to true to cancel all waits.
     cancel: watch::Sender<bool>,
-    /// This node lets its clients go: nothing new comes.
+    /// Set when a worker session has ended during a pull. New pulls are then refused, and the connection closes once it
+    /// has no message to deliver or settle.
     is_closing: bool,
 }
 
@@ -100,9 +110,12 @@ struct PendingPull {
 }
 
 enum PullState {
+    /// The pull is waiting for a message.
     Waiting,
-    /// Its turn to be told comes when all have been told who asked before it in the same queue.
+    /// The wait has ended with a message or an error text. The response is sent once no earlier pull of the same queue
+    /// is waiting.
     Completed(Result<Box<DeliveredMessage>, String>),
+    /// The client has received the message and has not settled it.
     Reserved(Delivery),
 }
 
@@ -121,7 +134,8 @@ impl AdfConnection {
         }
     }
 
-    /// Until the client goes, or has to.
+    /// Serves the connection until the client disconnects or must be disconnected. Returns the close frame to send, if
+    /// any.
     async fn serve(&mut self, socket: &mut WebSocket) -> Option<CloseFrame> {
         let local = self.adf.local.clone();
         let mut closed = std::pin::pin!(local.closed());
@@ -163,7 +177,10 @@ impl AdfConnection {
         }
     }
 
-    /// The answers, in order; an error ends the connection.
+    /// Executes the requests in `frames` and returns the encoded responses in order. Consecutive pushes or settlements
+    /// for one queue share a command. A pull that starts waiting gets its response later.
+    ///
+    /// An `Err` is a protocol error, after which the caller must close the connection.
     async fn execute_frames(&mut self, frames: &[Bytes]) -> Vec<Result<Vec<u8>, &'static str>> {
         let mut responses = Vec::with_capacity(frames.len());
         let mut requests = frames
@@ -208,14 +225,14 @@ impl AdfConnection {
                 _ => vec![run_queue_action(&self.adf.local, &self.caller, &batch[0]).await],
             };
             for (request, results) in batch.iter().zip(&results) {
-                // Only a pulled message could be unsayable.
+                // Encoding fails only for a pulled body, and none of these results has one.
                 responses.extend(self.encoding.encode_response(request, results).ok().map(Ok));
             }
         }
         responses
     }
 
-    /// Gets in line.
+    /// Checks the limits and starts the wait of a pull. An error is the text for the client.
     async fn start_pull(&mut self, request: &Request) -> Result<(), String> {
         let id = &request.id;
         if self.pulls.values().any(|pull| pull.request.id == *id) {
@@ -243,7 +260,8 @@ impl AdfConnection {
             .local
             .reserve_wait(&self.caller)
             .map_err(|error| error_text(&error, &request.queue))?;
-        // A binary request ID can have 64 KiB, and is kept until the pull is finished.
+        // A request ID in the binary encoding can have 64 KiB, and is kept until the pull is settled, so a large one
+        // counts against the request budget.
         let id_memory = match id.len() {
             ..=UNBUDGETED_BYTES => Some(Permit::default()),
             bytes => {
@@ -286,14 +304,14 @@ impl AdfConnection {
         let cancel = self.cancel.subscribe();
         let waiting = pull_until(worker, command, cancel).map(move |outcome| (number, outcome));
         let mut waiting = waiting.boxed();
-        // Looked at once it is in line: who asks later comes later.
+        // The first poll submits the pull now, so that pulls join the queue's waiters in request order.
         match futures::poll!(&mut waiting) {
             std::task::Poll::Ready(outcome) => self.waits.push(future::ready(outcome).boxed()),
             std::task::Poll::Pending => self.waits.push(waiting),
         }
     }
 
-    /// A wait has ended.
+    /// Stores the result of a pull's wait. If the queue turns out to be a plain tube, converts it and waits again.
     async fn on_wait_ended(&mut self, number: u64, (worker, result): PullOutcome) {
         let Some(queue) = self
             .pulls
@@ -331,8 +349,8 @@ impl AdfConnection {
             }
 
             Err(CommandError::Submit(SubmitError::OutcomeUnknown)) => {
-                // The session is over, and the client is not told: it asks again elsewhere. Others of this queue are not held
-                // up by it.
+                // The worker session has ended. The pull gets no response; the client can repeat it on another node
+                // once the connection closes. Removing it keeps it from blocking later pulls of the same queue.
                 self.pulls.remove(&number);
                 self.is_closing = true;
                 return;
@@ -349,7 +367,7 @@ impl AdfConnection {
         }
     }
 
-    /// The next pull whose client can be told: those of one queue are, in the order in which they were asked.
+    /// Returns the first completed pull for which no earlier pull of the same queue is still waiting.
     fn next_deliverable(&self) -> Option<u64> {
         let mut blocked_queues = HashSet::new();
         let found = self.pulls.iter().find(|(_, pull)| match pull.state {
@@ -363,7 +381,8 @@ impl AdfConnection {
         found.map(|(number, _)| *number)
     }
 
-    /// Tells clients what has come; false if this one takes nothing.
+    /// Sends the responses of completed pulls, in order. A message that cannot be read or encoded returns to the left
+    /// end. Returns false if the connection has failed.
     async fn deliver(&mut self, socket: &mut WebSocket) -> bool {
         while let Some(number) = self.next_deliverable() {
             let Some(mut pull) = self.pulls.remove(&number) else {
@@ -380,7 +399,7 @@ impl AdfConnection {
                         job: delivered.message.job,
                         attempt: delivered.message.attempt,
                     };
-                    // Until it has left, it is in memory.
+                    // The body counts against the memory budget until the response is sent.
                     let permit = self
                         .adf
                         .local
@@ -413,7 +432,7 @@ impl AdfConnection {
                     }
                     match encoded {
                         Ok(failure) => failure,
-                        // Words can always be said.
+                        // Only a pulled body can fail to encode, so the error text cannot.
                         Err(error) => {
                             let error: ActionResult = Err(error.to_string());
                             self.encoding
@@ -430,7 +449,8 @@ impl AdfConnection {
         true
     }
 
-    /// `delete`, `lcancel` and `rcancel`, in their order.
+    /// Executes `delete`, `lcancel` and `rcancel` requests for one queue with one command, and returns their results in
+    /// order.
     async fn settle(&mut self, requests: &[Request]) -> Vec<ActionResult> {
         let mut matched = HashSet::new();
         let found: Vec<_> = requests
@@ -444,7 +464,7 @@ impl AdfConnection {
                         _ => None,
                     }
                 });
-                // The second of two is too late.
+                // If two requests name the same pull, only the first one settles it.
                 found.filter(|(number, _)| matched.insert(*number))
             })
             .collect();
@@ -463,7 +483,7 @@ impl AdfConnection {
                 return Err(not_pulled_error(&request.id));
             };
             match &mut settled {
-                // It may be tried again.
+                // The pull is kept, so that the client can retry.
                 Err(error) => Err(error_text(error, queue)),
                 Ok(settled) => {
                     self.pulls.remove(number);
@@ -477,7 +497,8 @@ impl AdfConnection {
         results.collect()
     }
 
-    /// The client is gone: all that it has returns to the left ends, in the order that it had.
+    /// Cancels the waits, and returns all unsettled messages to the left ends of their queues, in the order of their
+    /// pulls.
     async fn close(mut self) {
         self.cancel.send_replace(true);
         while let Some((number, (worker, result))) = self.waits.next().await {
@@ -506,11 +527,12 @@ impl AdfConnection {
         for (queue, messages) in reserved {
             return_to_front(&self.adf.local, queue, &messages).await;
         }
-        // Only now do its sessions end.
+        // Dropping `self` ends the worker sessions. Doing that earlier would return the messages to their original
+        // positions instead.
     }
 }
 
-/// Whether two requests can be one command.
+/// Whether two consecutive requests can share a command: both are pushes or both are settlements, for the same queue.
 fn can_batch(first: &Request, next: &Request) -> bool {
     let is_settlement = |action| {
         matches!(

@@ -13,7 +13,7 @@ use crate::api::admission::Admission;
 pub struct AdfSettings {
     /// How long a pull waits for a message.
     pub wait: Seconds,
-    /// How long a message may be kept before it returns to the left end.
+    /// How long a client has to settle a message before it is delivered again.
     pub timeout: Seconds,
 }
 
@@ -25,6 +25,6 @@ pub(super) struct AdfState {
     pub(super) settings: AdfSettings,
     /// The request IDs of HTTP pulls that are waiting at this node.
     pub(super) waiting_ids: Arc<Mutex<HashSet<String>>>,
-    /// When the records of expired pulls were last deleted.
+    /// When this node last started a sweep of stale pull records.
     pub(super) last_sweep: Arc<Mutex<Option<Instant>>>,
 }

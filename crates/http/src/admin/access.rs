@@ -1,4 +1,5 @@
-//! Access control of the admin port. It accepts only file tokens, so that it works without a quorum.
+//! Access control of the admin port. It accepts only tokens from the access file, not replicated ones, so that it works
+//! without a quorum.
 
 use std::net::SocketAddr;
 
@@ -17,14 +18,17 @@ use crate::{
     listener::Connection,
 };
 
-/// Refuses requests of foreign web pages. Applies to all routes, so that none can omit it.
+/// Refuses cross-origin requests of web pages, except plain reads other than a backup. It wraps all routes, so that
+/// none can omit it.
 pub(crate) async fn refuse_cross_origin(request: Request, next: Next) -> Response {
     let headers = request.headers();
-    // A foreign page cannot read the response to a link. Under a rebound name, it can.
+    // A page on another origin cannot read the response to a GET, so links to this port are harmless. With DNS
+    // rebinding it could, which the check of `Host` below prevents.
     let is_link = request.method().is_safe() && request.uri().path() != "/v1/backup";
     let offending_header = match cross_site_header(headers) {
         Some(offending_header) => (!is_link).then_some(offending_header),
-        // Monitoring calls this port by name, so only pages are held to an address.
+        // Monitoring systems call this port by host name, so only requests of web pages must use an IP address or
+        // `localhost`.
         None if is_from_page(headers) => {
             disallowed_host(headers, &[]).map(|name| format!("Host: {name}"))
         }
@@ -39,7 +43,7 @@ pub(crate) async fn refuse_cross_origin(request: Request, next: Next) -> Respons
     }
 }
 
-/// Guards and logs the routes that change the cluster.
+/// Middleware that requires the cluster permission for routes that change the cluster, and writes the audit log.
 pub(crate) async fn require_admin(
     State(control): State<AccessControl>,
     ConnectInfo(connection): ConnectInfo<Connection>,
@@ -50,13 +54,13 @@ pub(crate) async fn require_admin(
     if let Err(error) = caller.check(Permission::Cluster) {
         return deny(error);
     }
-    // Logged in advance, because some of these requests stop the process.
+    // The entry is written before the request runs, because some of these requests stop the process.
     let operation = format!("{} {}", request.method(), request.uri().path());
     AuditEntry::new(&caller, operation).finish("accepted", None);
     next.run(request).await
 }
 
-/// Guards the backup routes.
+/// Middleware that requires the backup permission.
 pub(crate) async fn require_backup(
     State(control): State<AccessControl>,
     ConnectInfo(connection): ConnectInfo<Connection>,

@@ -1,4 +1,4 @@
-//! Status and operations on members.
+//! The admin routes for status, membership, leadership, snapshots, drains and rebuilds.
 
 use std::{future::Future, time::Duration};
 
@@ -16,7 +16,8 @@ use trellis_node::membership::AdminError;
 
 use super::state::AdminState;
 
-/// After this time the request fails, but the change continues. Adding a member does not wait for it to become a voter.
+/// After this time the request fails with 504, but the change continues. Adding a member does not wait for it to become
+/// a voter.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Deserialize)]
@@ -43,11 +44,11 @@ pub(crate) struct SnapshotQuery {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct DrainQuery {
-    /// Seconds to wait for other nodes and for reserved jobs. With this, the drain runs in the background.
+    /// The most seconds to wait for other nodes and for reserved jobs. If it is set, the drain runs in the background.
     wait: Option<u64>,
 }
 
-/// One week.
+/// The maximum of the drain's `wait`: one week.
 const DRAIN_SECONDS_MAX: u64 = 7 * 24 * 3600;
 
 #[derive(Debug, Default, Deserialize)]
@@ -187,7 +188,7 @@ pub(crate) async fn rebuild(State(state): State<AdminState>) -> Response {
     }
 }
 
-/// Runs a change on the main runtime and reports its result.
+/// Runs a change of the cluster on the main runtime and converts its result to a response.
 pub(crate) async fn run_change<F>(
     state: &AdminState,
     operation: impl FnOnce(ClusterHandle) -> F,
@@ -218,7 +219,7 @@ where
     }
 }
 
-/// The main runtime shut down, or the task panicked.
+/// The response for a task that did not finish because the main runtime shut down or the task panicked.
 pub(crate) fn task_failed_response(error: &JoinError) -> Response {
     if error.is_cancelled() {
         return error_response(
@@ -230,6 +231,7 @@ pub(crate) fn task_failed_response(error: &JoinError) -> Response {
     error_response(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string(), false)
 }
 
+/// The response for a request that needs the node while it is starting or quarantined.
 pub(crate) fn not_started_response(state: &AdminState) -> Response {
     match state.quarantine_reason() {
         Some(reason) => error_response(
@@ -245,7 +247,7 @@ pub(crate) fn not_started_response(state: &AdminState) -> Response {
     }
 }
 
-/// An error of this port. `again` tells the client whether to retry.
+/// An error in this port's format. The JSON field `again` tells the client whether a retry may succeed.
 pub(crate) fn error_response(status: StatusCode, error: &str, retryable: bool) -> Response {
     (status, Json(json!({ "error": error, "again": retryable }))).into_response()
 }

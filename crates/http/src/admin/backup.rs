@@ -21,7 +21,7 @@ use super::{
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackupQuery {
-    /// Allow a backup without a quorum.
+    /// Allow a backup without a quorum. It may lack acknowledged writes.
     stale: bool,
 }
 

@@ -12,7 +12,7 @@ use super::{
     state::AdminState,
 };
 
-/// A cluster that becomes a group.
+/// A cluster to add as a group, or to replace a group with.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewGroup {

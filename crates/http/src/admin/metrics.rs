@@ -8,12 +8,12 @@ use prometheus_client::{
 use trellis_node::{BUCKET_BOUNDS_MS, Histogram, Times};
 use trellis_tls::PortMetrics;
 
-/// A snapshot of the node's metrics.
+/// The node's metrics at the time of a scrape.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     /// The version, a label of `build_info`.
     pub version: String,
-    /// This node's id.
+    /// This node's ID.
     pub node: String,
     /// This node's name.
     pub name: String,
@@ -21,60 +21,61 @@ pub struct Metrics {
     pub cluster: Option<String>,
     /// Name, help text and value of each gauge without labels.
     pub gauges: Vec<(&'static str, &'static str, i64)>,
-    /// The same for counters.
+    /// Name, help text and value of each counter without labels.
     pub counters: Vec<(&'static str, &'static str, u64)>,
-    /// Commands since the start, by protocol name.
+    /// The number of beanstalkd commands since startup, by command name.
     pub commands: Vec<(&'static str, u64)>,
-    /// Error replies since the start, by protocol name.
+    /// The number of beanstalkd error replies since startup, by reply.
     pub errors: Vec<(&'static str, u64)>,
     /// The replication state of other members, on the leader.
     pub peers: Vec<PeerMetrics>,
     /// Metrics of individual tubes. Their number is limited to bound label cardinality.
     pub tubes: Vec<TubeMetrics>,
-    /// Jobs of all other tubes together, by state.
+    /// The jobs in all tubes that are not in `tubes`: ready, reserved, delayed and buried.
     pub other_tubes_jobs: [u64; 4],
-    /// Ports with TLS.
+    /// The TLS metrics of each port that uses TLS.
     pub tls: Vec<PortMetrics>,
     /// Counters of the busiest queues.
     pub queues: Vec<QueueMetrics>,
-    /// The same for all queues together, since this node started.
+    /// The counters of all queues together, since this node started.
     pub all_queues: Option<QueueMetrics>,
-    /// The deliveries of all queues that a fault has excused since startup.
+    /// The number of deliveries since startup that cost no attempt because a cluster fault may have ended them (ADR
+    /// 0015).
     pub deliveries_excused: u64,
-    /// The number of all queues and tubes, by status code.
+    /// The number of queues and plain tubes in each status.
     pub statuses: Vec<(String, u64)>,
 }
 
 /// The counters of one queue since it was created.
 #[derive(Clone, Debug, Default)]
 pub struct QueueMetrics {
-    /// The queue.
+    /// The queue's name.
     pub name: String,
-    /// Messages by event.
+    /// The number of messages by event, such as `sent`.
     pub messages: Vec<(&'static str, u64)>,
-    /// Wait and run times since this node started.
+    /// Histograms of the time until a message's first delivery and of its processing time, since this node started.
     pub times: Times,
 }
 
 /// The replication state of a member.
 #[derive(Clone, Debug, Default)]
 pub struct PeerMetrics {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// The number of entries that it is behind, if known.
+    /// The number of log entries that the member is behind, if known.
     pub lag: Option<u64>,
-    /// Whether it is reachable.
+    /// Whether the member has responded recently.
     pub reachable: bool,
 }
 
 /// Jobs of one tube by state.
 #[derive(Clone, Debug, Default)]
 pub struct TubeMetrics {
-    /// The tube.
+    /// The tube's name.
     pub name: String,
-    /// Ready, reserved, delayed, buried.
+    /// The number of ready, reserved, delayed and buried jobs.
     pub jobs: [u64; 4],
-    /// Waiting reserves.
+    /// The number of blocked reserves that watch the tube.
     pub waiting: u64,
     /// Whether it is paused.
     pub paused: bool,
@@ -377,7 +378,7 @@ fn encode_histogram(
     times: &Histogram,
 ) -> Result<(), std::fmt::Error> {
     let seconds = |ms: u64| ms as f64 / 1_000.0;
-    // The encoder writes the largest number as `+Inf`.
+    // The encoder writes `f64::MAX` as `+Inf`.
     let bounds = BUCKET_BOUNDS_MS.map(seconds).into_iter().chain([f64::MAX]);
     let buckets: Vec<_> = bounds.zip(times.buckets).collect();
     metric.encode_histogram::<NoLabelSet>(seconds(times.sum_ms), times.count(), &buckets, None)

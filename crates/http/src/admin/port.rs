@@ -33,11 +33,12 @@ pub struct AdminPort {
     tls: Option<Tls>,
 }
 
-/// The largest request has a name and an address.
+/// The size limit of a request body. The largest requests have only a name and an address.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
-/// Ample for probes, scrapers and operators.
+/// The connection limit, which is ample for probes, scrapers and operators.
 const CONNECTIONS_MAX: usize = 256;
-/// Each listing of tubes takes a thread, and memory in proportion to their number.
+/// The maximum number of concurrent tube listings. Each takes a thread, and memory in proportion to the number of
+/// tubes.
 const LISTINGS_MAX: usize = 4;
 
 impl AdminPort {
@@ -100,7 +101,7 @@ async fn limit_concurrency(
 
 fn routes(state: AdminState, access: AccessControl) -> Router {
     let listings = Arc::new(Semaphore::new(LISTINGS_MAX));
-    // Probes, scrapers and load balancers have no token.
+    // These routes need no token, because probes, scrapers and load balancers have none.
     let public = Router::new()
         .route("/livez", get(probes::livez))
         .route("/readyz", get(probes::readyz))

@@ -49,7 +49,7 @@ pub(crate) async fn startupz(State(state): State<AdminState>) -> Response {
     probe_response(started, json!({ "stage": stage_name }))
 }
 
-/// Whether clients should be sent here.
+/// Succeeds if clients should be sent to this node: all health checks pass, except those named in `exclude`.
 pub(crate) async fn readyz(
     State(state): State<AdminState>,
     Query(query): Query<ProbeQuery>,
@@ -99,7 +99,7 @@ pub(crate) async fn lb(State(state): State<AdminState>) -> Response {
     (status, format!("{text}\n")).into_response()
 }
 
-/// The state of a process whose node has not started.
+/// The startup stage of a process whose node has not started.
 fn stage(state: &AdminState) -> &'static str {
     match state.quarantine_reason() {
         Some(_) => "quarantined",

@@ -33,7 +33,7 @@ pub(crate) struct ListQuery {
     limit: Option<usize>,
 }
 
-/// Tubes of all groups.
+/// A page of the tubes of all groups.
 #[derive(Debug, Serialize)]
 struct Page {
     #[serde(flatten)]
@@ -43,7 +43,7 @@ struct Page {
     silent_groups: Vec<GroupId>,
 }
 
-/// `GET /v1/queues`
+/// Serves `GET /v1/queues`.
 pub(crate) async fn queues(
     State(state): State<AdminState>,
     RawQuery(query): RawQuery,
@@ -80,7 +80,8 @@ pub(crate) async fn queues(
     }
 }
 
-/// The equivalent request to the API of other groups, which refuses a `limit` above the maximum.
+/// Builds the equivalent request for the API of other groups. It replaces `limit` with the clamped value, because the
+/// API refuses one above the maximum.
 fn peer_request(query: &str, limit: usize) -> RawRequest {
     let parts = query.split('&').filter(|part| !part.starts_with("limit="));
     let parts = parts.filter(|part| !part.is_empty());
@@ -119,7 +120,7 @@ async fn list(
             None => silent_groups.push(group),
         }
     }
-    // This port needs no token, and a status quotes keys and errors.
+    // This route needs no token, and a queue's status can quote message keys and error texts.
     page.queues.iter_mut().for_each(|queue| queue.status = None);
     Some(Page {
         page,

@@ -1,4 +1,4 @@
-//! `GET /metrics`
+//! Serves `GET /metrics`.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ use super::state::AdminState;
 pub(crate) async fn metrics(State(state): State<AdminState>) -> Response {
     let mut text = String::with_capacity(16 * 1024);
     let mut scrape_registry = Registry::with_prefix("trellis");
-    // Collecting visits every tube. Probes must not wait for that, and scrapes take turns.
+    // Collecting visits every tube. It runs on a blocking thread so that probes do not wait for it, and for one scrape
+    // at a time.
     static SCRAPE_LOCK: Mutex<()> = Mutex::const_new(());
     let (guard, collect) = (SCRAPE_LOCK.lock().await, Arc::clone(&state.metrics));
     let collected = tokio::task::spawn_blocking(move || {
@@ -46,7 +47,7 @@ pub(crate) async fn metrics(State(state): State<AdminState>) -> Response {
         "SQS requests by action and error code",
         trellis_sqs::request_counts(),
     );
-    // Several registries share one end marker.
+    // Both registries are written before the single `# EOF` marker.
     let written = state
         .registry
         .get()

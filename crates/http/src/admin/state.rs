@@ -18,7 +18,7 @@ use super::metrics::Metrics;
 pub struct AdminState {
     /// The configured node name.
     pub name: String,
-    /// Set once the node has started.
+    /// The handle to the cluster, which is set once the node has started.
     pub cluster: Arc<OnceLock<ClusterHandle>>,
     /// Why the node is quarantined and what to do about it, if it is.
     pub quarantine: watch::Receiver<Option<String>>,
@@ -62,12 +62,13 @@ pub type BackupChunks = mpsc::Receiver<Vec<u8>>;
 
 /// The source of backups.
 pub trait Backups: Send + Sync + 'static {
-    /// Starts a backup of all acknowledged writes or, if `stale`, of this node's state. Dropping the receiver cancels it.
+    /// Starts a backup that includes all acknowledged writes. With `stale`, this node's own state is enough. Dropping
+    /// the receiver cancels the backup.
     fn start(
         &self,
         stale: bool,
     ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, AdminError>> + Send>>;
 
-    /// Records that a client has stored a backup.
+    /// Records the time at which a client reported that it has stored a backup.
     fn record_stored(&self);
 }

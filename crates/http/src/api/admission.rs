@@ -22,10 +22,11 @@ use crate::{browser, listener::Connection, websocket::BudgetAccount};
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a large request waits for memory before it is refused.
 const MEMORY_WAIT: Duration = Duration::from_secs(10);
-/// Other values, such as a character set sent by mistake, leave the body readable.
+/// The values of `Content-Encoding` that are refused. Others, such as a character set sent by mistake, are ignored
+/// because they leave the body readable.
 const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "deflate", "br", "zstd", "compress"];
 
-/// The guards of one port.
+/// The authentication, host name check and memory budgets of one port.
 #[derive(Clone)]
 pub(crate) struct Admission(Arc<AdmissionState>);
 
@@ -54,7 +55,7 @@ impl Admission {
         &self.0.read_budget
     }
 
-    /// WebSocket messages share the budget of request bodies.
+    /// The account that a caller's WebSocket messages count against. They share the budget of request bodies.
     pub(crate) fn account(&self, caller: &Caller) -> BudgetAccount {
         BudgetAccount {
             budget: Arc::clone(&self.0.request_budget),
@@ -63,14 +64,16 @@ impl Admission {
         }
     }
 
-    /// Applies the rules that depend on the connection and on the absence of a token.
+    /// Applies the browser checks to a caller that is accepted without a token, and forbids long polls on an overflow
+    /// connection.
     pub(super) fn check_caller(
         &self,
         caller: Caller,
         client: &Connection,
         headers: &HeaderMap,
     ) -> Result<Caller, Problem> {
-        // A caller that needs a token gets 401 from its route instead, on which the dashboard asks for one.
+        // A caller that lacks a required token skips these checks. It gets 401 from its route instead, which makes the
+        // dashboard prompt for a token.
         if caller.is_identified() && !caller.has_token() {
             self.check_browser(headers)?;
         }
@@ -97,7 +100,7 @@ impl Admission {
         Err(Problem::new(Code::NotAllowed, detail))
     }
 
-    /// Reads a body. It counts against the caller's share of the budget until it is dropped.
+    /// Reads a request body. A large one counts against the caller's share of the request budget until it is dropped.
     pub(crate) async fn read_body(
         &self,
         caller: &Caller,
@@ -108,7 +111,7 @@ impl Admission {
             .await
     }
 
-    /// As [`Self::read_body`], with another size limit.
+    /// Like [`Self::read_body`], with the size limit `max`.
     pub(super) async fn read_body_up_to(
         &self,
         max: usize,
@@ -138,7 +141,8 @@ impl Admission {
             if size > max {
                 return Err(Problem::request_exceeds(max));
             }
-            // Reserved only now, so that a client that announces a body and sends none holds nothing.
+            // Memory is reserved only once the data arrives, so that a client cannot hold it by announcing a body and
+            // sending nothing.
             if size > UNBUDGETED_BYTES && permit.is_none() {
                 let (owner, bytes) = (caller.budget_owner(), length.unwrap_or(max));
                 let reserved = self
@@ -217,12 +221,13 @@ pub(crate) fn refuse(problem: Problem) -> Response {
     RawResponse::from(problem).map(Body::from)
 }
 
-/// Refuses a request whose body has not been read. The connection cannot be reused then, and the client must know.
+/// Refuses a request whose body has not been read. If it has one, the connection cannot be reused, and the response
+/// says so.
 pub(crate) fn refuse_unread(problem: Problem, request: &HeaderMap) -> Response {
     close_if_unread(refuse(problem), request)
 }
 
-/// See [`refuse_unread`].
+/// Adds `Connection: close` to the response if the request has a body, which the caller has not read.
 pub(super) fn close_if_unread(mut response: Response, request: &HeaderMap) -> Response {
     let has_length = request
         .get(header::CONTENT_LENGTH)

@@ -1,3 +1,5 @@
+//! Binds and serves the port of the HTTP API. The Adf frontend uses the same type for its own port.
+
 use std::{
     io,
     net::{SocketAddr, TcpListener},

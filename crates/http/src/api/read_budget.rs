@@ -9,17 +9,19 @@ use trellis_api::{
 };
 use trellis_service::{Budget, Capacity, Overload, UNBUDGETED_BYTES};
 
-/// How long a read waits for its turn, and then for the memory of its result.
+/// How long a read waits for a slot, and then again for the memory of its result.
 const BUDGET_WAIT: Duration = Duration::from_secs(10);
 
-/// Separate from the budgets of sends and pulls, so that reads cannot block them.
+/// The budgets of reads. They are separate from those of sends and pulls, so that reads cannot block these.
 pub(super) struct ReadBudget {
+    /// Limits the number of concurrent reads.
     slots: Budget,
+    /// Limits the bytes of results that have not been sent.
     results: Budget,
 }
 
-/// Whether a request reads or scans the state. Of these, only an action changes it, and its response is too small to
-/// be refused afterwards.
+/// Whether a request reads or scans the state, and thus runs within the [`ReadBudget`]. Of these, only `ActOnMessages`
+/// also changes the state. Its response is too small to be refused after the change.
 pub(super) fn is_read(request: &RawRequest) -> bool {
     request.method == Method::GET
         || request.method == Method::HEAD
@@ -47,7 +49,7 @@ impl ReadBudget {
         address: IpAddr,
         read: impl FnOnce() -> F,
     ) -> RawResponse {
-        // Held until the result has its memory, which bounds the results that wait for it.
+        // The slot is held until the result has its memory, which bounds the number of results that wait for memory.
         let Some(_slot) = self.slots.reserve(owner, 1, BUDGET_WAIT).await else {
             return Overload::Requests.refuse(&address).into();
         };

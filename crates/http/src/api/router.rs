@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{dashboard, listener::Connection, websocket::Upgrade};
 
-/// The page that each error links to.
+/// The documentation page that the `type` of each error links to.
 const ERRORS_PAGE: &str = include_str!("../../../../docs/errors/api.md");
 
 type ApiState = State<(QueueService, Admission)>;
@@ -51,7 +51,7 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
         };
         router = router.route(route.path, endpoint);
     }
-    // Serialized once, because any client may ask for it.
+    // The document is serialized only once, because any client may request it.
     let document = bytes::Bytes::from(openapi().to_string());
     router
         .route(
@@ -73,7 +73,8 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
             admit_or_serve_sqs,
         ))
         .with_state((service, admission.clone()))
-        // The dashboard's files contain no secrets, and other sites may link to them.
+        // The dashboard's files skip authentication and the browser checks. They contain no secrets, and other sites
+        // may link to them.
         .merge(dashboard::routes().layer(middleware::from_fn_with_state(
             (admission, frontend),
             serve_sqs_first,
@@ -82,7 +83,8 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
 
 type SqsState = State<(Admission, Arc<Frontend>)>;
 
-/// SQS requests have their own authentication, and paths that no route of the API matches.
+/// Middleware that passes SQS requests to their frontend and authenticates all others. SQS has its own authentication,
+/// and paths that no route of the API matches.
 async fn admit_or_serve_sqs(
     State((admission, frontend)): SqsState,
     client: ConnectInfo<Connection>,
@@ -95,7 +97,7 @@ async fn admit_or_serve_sqs(
     }
 }
 
-/// SQS shares the path `/` with the dashboard.
+/// Middleware that intercepts SQS requests on the dashboard's routes, because both use the path `/`.
 async fn serve_sqs_first(
     State((admission, frontend)): SqsState,
     request: Request,
@@ -141,7 +143,7 @@ async fn call(State((service, admission)): ApiState, route: &Route, request: Req
         Ok(body) => body,
         Err(problem) => return refuse_unread(problem, &raw.headers),
     };
-    // Boxed, so that a request that waits for a budget does not hold the state of its operation.
+    // The future is created late and boxed, so that a request that is waiting for a budget does not yet use its memory.
     let execute = || Box::pin(service.call_client(admission.authenticator(), caller, &raw));
     let response = match is_read(&raw) {
         true => {

@@ -19,6 +19,6 @@ pub struct ApiSettings {
     pub hosts: Vec<String>,
     /// The price of a million operations.
     pub price_per_million: Option<f64>,
-    /// How queues are named to SQS clients.
+    /// The URL prefix, region and account with which queues are named to SQS clients.
     pub sqs: SqsSettings,
 }

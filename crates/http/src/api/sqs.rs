@@ -1,4 +1,4 @@
-//! Passes SQS requests to their frontend, within the guards and budgets of the API port.
+//! Passes SQS requests to their frontend, subject to the checks and budgets of the API port.
 
 use axum::{
     body::Body,
@@ -29,7 +29,7 @@ pub(super) async fn serve(
     }
 }
 
-/// An error means that the body was not read.
+/// Authenticates and executes an SQS request. `Err` is a refusal for which the body may not have been read completely.
 async fn call(
     admission: &Admission,
     frontend: &Frontend,
@@ -49,7 +49,7 @@ async fn call(
         .read_body_up_to(action.request_bytes_max(), caller, &parts.headers, body)
         .await;
     let body = body.map_err(refuse)?;
-    // Boxed, so that a request that waits for a budget does not hold the state of its action.
+    // The future is created late and boxed, so that a request that is waiting for a budget does not yet use its memory.
     let execute = || Box::pin(frontend.call(&admitted, parts, &body, client.is_tls()));
     Ok(match action.is_read() {
         true => {

@@ -8,7 +8,7 @@ use trellis_service::{QueueService, WorkerAuth, WorkerEvent, WorkerTransport};
 
 use crate::websocket::{BudgetAccount, ReadError, Upgrade, WebSocket, close_frame_for, going_away};
 
-/// The close code for a planned exit that JavaScript, which may not send 1001, can use.
+/// The close code with which a worker announces a planned exit if it cannot send 1001 (going away), as in JavaScript.
 const PLANNED_EXIT_CODE: u16 = 4001;
 
 pub(super) fn accept(
@@ -22,7 +22,7 @@ pub(super) fn accept(
     })
 }
 
-/// A connection, and why it has to be closed.
+/// A worker's WebSocket, and the close frame to send after a read error.
 struct WorkerSocket(WebSocket, Option<CloseFrame>);
 
 impl WorkerTransport for WorkerSocket {

@@ -1,4 +1,4 @@
-//! Assembles messages from a client's frames. No I/O.
+//! Assembles WebSocket messages from a client's frames. It does no I/O.
 
 use std::io::Cursor;
 
@@ -20,7 +20,7 @@ pub(crate) enum ReadError {
     /// The client violated the protocol.
     Invalid,
     TooLarge,
-    /// The client held memory for a message that it did not finish.
+    /// The client did not finish a large message in time, while memory was reserved for it.
     TooSlow,
     /// The node had no memory for a message. This is not the client's fault.
     Overloaded,
@@ -31,7 +31,7 @@ pub(crate) enum ReadError {
 pub(super) enum DecodeResult {
     Message(Message),
     NeedInput,
-    /// Decoding continues after [`Decoder::grant`] of this many bytes.
+    /// The caller must reserve this many bytes and pass the permit to [`Decoder::grant`] before decoding can continue.
     NeedMemory(usize),
 }
 
@@ -39,13 +39,13 @@ pub(super) enum DecodeResult {
 pub(super) struct Decoder {
     /// The data frame whose payload is arriving.
     frame: Option<Frame>,
-    /// The message that it belongs to. Control frames may arrive between its frames.
+    /// The message that is being assembled. Control frames may arrive between its frames.
     message: Option<PartialMessage>,
 }
 
 struct Frame {
     is_final: bool,
-    /// Rotated so that it starts at the next byte.
+    /// The masking key, rotated so that its first byte applies to the next payload byte.
     mask: [u8; 4],
     remaining: usize,
 }
@@ -67,7 +67,8 @@ impl Decoder {
                 }
             };
             let (start, count) = (message.bytes.len(), frame.remaining.min(input.len()));
-            // Reserved only now, so that a client that announces a frame and sends none holds nothing.
+            // Memory is reserved only once the data arrives, so that a client cannot hold it by announcing a frame and
+            // sending nothing.
             if start + count > UNBUDGETED_BYTES {
                 let size = match frame.is_final {
                     true => start + frame.remaining,
@@ -94,14 +95,15 @@ impl Decoder {
         }
     }
 
-    /// The permit stays with the current message until that is dropped.
+    /// Attaches a memory permit to the current message. It is released when the message is dropped.
     pub(super) fn grant(&mut self, permit: Permit) {
         if let Some(message) = &mut self.message {
             message.permit = Some(permit);
         }
     }
 
-    /// Returns `None` if a data frame has started. A control frame is consumed only when it is complete.
+    /// Reads the next frame header. Returns `None` if a data frame has started. A control frame is consumed only when
+    /// it is complete.
     fn start_frame(&mut self, input: &mut BytesMut) -> Result<Option<DecodeResult>, ReadError> {
         let mut cursor = Cursor::new(&input[..]);
         let parsed = FrameHeader::parse(&mut cursor).map_err(|_| ReadError::Invalid)?;
@@ -185,7 +187,7 @@ fn decode_text(bytes: Bytes) -> Result<Utf8Bytes, ReadError> {
     Utf8Bytes::try_from(bytes).map_err(|_| ReadError::Invalid)
 }
 
-/// Works in blocks, which the compiler vectorizes.
+/// Applies the masking key in 64-byte blocks, which the compiler vectorizes.
 fn unmask(bytes: &mut [u8], mask: [u8; 4]) {
     let masks: [u8; 64] = std::array::from_fn(|index| mask[index % 4]);
     for block in bytes.chunks_mut(masks.len()) {
@@ -199,7 +201,7 @@ fn unmask(bytes: &mut [u8], mask: [u8; 4]) {
 pub(super) mod tests {
     use super::*;
 
-    /// A client's frame. `first` holds the final bit, the extension bits and the opcode.
+    /// Encodes a masked client frame. `first` is its first byte: the final bit, the extension bits and the opcode.
     pub(in crate::websocket) fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
         let mask = [1, 2, 3, 4];
         let header = FrameHeader {

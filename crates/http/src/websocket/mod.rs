@@ -1,7 +1,8 @@
 //! The server side of WebSocket (RFC 6455), shared by workers and Adf clients.
 //!
-//! axum's sockets keep buffers as large as their largest frame for as long as they are open, and read a frame before
-//! anyone can reserve memory for it. These reserve it first, and keep only a small input buffer.
+//! It replaces axum's implementation, which keeps a buffer as large as the largest frame for the life of a socket, and
+//! reads a frame before memory can be reserved for it. This one reserves memory for a large message before buffering
+//! it, and otherwise keeps only a small input buffer.
 
 mod decoder;
 mod socket;
@@ -13,7 +14,7 @@ pub(crate) use decoder::ReadError;
 pub(crate) use socket::{BudgetAccount, WebSocket};
 pub(crate) use upgrade::Upgrade;
 
-/// Tells the client to reconnect to another node.
+/// The close frame that tells the client to reconnect to another node.
 pub(crate) fn going_away() -> CloseFrame {
     CloseFrame {
         code: close_code::AWAY,
@@ -28,7 +29,7 @@ pub(crate) fn protocol_error(reason: &'static str) -> CloseFrame {
     }
 }
 
-/// Tells the client why its frame could not be read.
+/// The close frame that tells the client why its frame could not be read.
 pub(crate) fn close_frame_for(error: ReadError) -> CloseFrame {
     match error {
         ReadError::TooLarge => CloseFrame {

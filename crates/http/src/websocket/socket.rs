@@ -1,4 +1,4 @@
-//! An open WebSocket.
+//! An open WebSocket: receiving within a memory budget, sending, replies to pings, and the closing handshake.
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -20,9 +20,10 @@ use tungstenite::protocol::frame::{
 use super::decoder::{DecodeResult, Decoder, ReadError};
 
 const INPUT_BYTES: usize = 8 * 1024;
-/// How long a client may take to finish a message that holds memory.
+/// How long a client may take to finish a message once memory is reserved for it.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a large message waits for memory. A refusal ends the connection, so this outlasts a client that stalls.
+/// How long a large message waits for memory. A refusal ends the connection, so this is longer than
+/// [`MESSAGE_TIMEOUT`], after which a stalled client's memory is freed.
 const MEMORY_WAIT: Duration = Duration::from_secs(60);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -49,14 +50,15 @@ pub(crate) struct WebSocket<S = TokioIo<Upgraded>> {
     account: BudgetAccount,
     input: BytesMut,
     decoder: Decoder,
-    /// Kept here so that a cancelled `recv` does not lose its place in the budget's queue.
+    /// The wait for memory that is in progress. It is stored here so that a canceled `recv` does not lose its position
+    /// in the budget's queue.
     pending_permit: Option<BoxFuture<'static, Option<Permit>>>,
-    /// Set while an unfinished message holds memory.
+    /// When the current message must be complete. It is set while an unfinished message holds memory.
     deadline: Option<Instant>,
     /// The unsent part of the reply to a ping or close frame.
     reply: Option<Bytes>,
     read_state: ReadState,
-    /// False after a close frame, and after a frame that was sent in part.
+    /// False after a close frame was sent or received, and after a frame was sent only in part.
     may_send: bool,
 }
 
@@ -122,13 +124,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         is_sent
     }
 
-    /// Reads until the client closes. Dropping a socket with unread data resets it, which can discard the last frames
-    /// sent.
+    /// Reads until the client closes, for at most [`CLOSE_TIMEOUT`]. Dropping a socket with unread data resets it,
+    /// which can discard the last frames sent.
     pub(crate) async fn finish_close(mut self) {
         let closing = async {
             while self.recv().await.is_some() {}
             match self.read_state {
-                // Frames cannot be told apart any more, and a shutdown discards the input.
+                // After a read error the frame boundaries are unknown. Shutting down the stream discards the remaining
+                // input instead.
                 ReadState::Failed => self.stream.shutdown().await,
                 ReadState::Open | ReadState::Closed => self.send_reply().await,
             }
@@ -143,7 +146,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
             match self.decoder.step(&mut self.input)? {
                 DecodeResult::Message(message) => return Ok(message),
                 DecodeResult::NeedInput => {
-                    // At most a part of a control frame is left, so this reuses the allocation.
+                    // The buffer holds at most an incomplete frame header or control frame, so this reuses its
+                    // allocation.
                     self.input.reserve(INPUT_BYTES / 2);
                     if with_deadline(self.deadline, self.stream.read_buf(&mut self.input)).await?
                         == 0
@@ -165,7 +169,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         }
     }
 
-    /// The previous reply was sent before this one's frame was read.
+    /// Queues the reply to a ping or close frame. It overwrites nothing, because `read_message` sends the previous
+    /// reply before it reads a frame.
     fn queue_reply(&mut self, message: Message) {
         if self.may_send {
             let mut frame = encode(message);

@@ -1,4 +1,4 @@
-//! The opening handshake.
+//! The opening handshake of a WebSocket.
 
 use axum::{
     body::Body,
@@ -23,7 +23,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Upgrade {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
         let connection = parts.extensions.get::<OnUpgrade>().cloned();
-        // axum only validates the request.
+        // axum's extractor is used only to validate the request.
         if let Err(rejection) = WebSocketUpgrade::from_request_parts(parts, state).await {
             return Err(rejection.into_response());
         }

@@ -1,4 +1,4 @@
-//! What the tasks of a node, its leader's task and its sessions ask of its core.
+//! The operations on [`NodeContext`] that the sessions and tasks of the data plane share.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl NodeContext {
-    /// Does something to the origin under its lock, and what follows from it outside.
+    /// Calls `update` with the session table locked, and runs the resulting effects after unlocking it.
     pub(crate) fn with_sessions<R>(&self, update: impl FnOnce(&mut SessionTable) -> R) -> R {
         let (result, effects) = {
             let mut sessions = self.sessions.lock();
@@ -30,11 +30,12 @@ impl NodeContext {
         result
     }
 
+    /// Runs the effects of the session table. The caller must hold neither its lock nor the state machine's.
     pub(crate) fn run_effects(&self, effects: Effects) {
-        // Before any client hears that it is over: one that comes back at once finds closed doors.
+        // Publish the phase before delivering replies, so that a client that reconnects at once finds the node closed.
         if effects.new_phase.is_some() {
-            // As it is now, and nobody changes it meanwhile: these effects may have been taken a while
-            // ago, and somebody else may have fenced since.
+            // Publish the current phase and hold the lock meanwhile. The phase in `effects` may be stale, because
+            // another task may have fenced the node since.
             let local = self.sessions.lock();
             let phase = local.phase();
             self.serving_state.send_if_modified(|state| {
@@ -78,7 +79,7 @@ impl NodeContext {
         }
     }
 
-    /// The other nodes, once this one takes part.
+    /// Returns the client for calls to other nodes, or `None` before the data plane has started.
     pub(crate) fn peers(&self) -> Option<Arc<dyn PeerCalls>> {
         self.running.get().map(|running| running.peers.clone())
     }
@@ -87,21 +88,22 @@ impl NodeContext {
         self.running.get().map(|running| &running.consensus)
     }
 
-    /// See [`until_departed`].
+    /// See [`wait_for_closing_sessions`].
     pub(crate) async fn wait_for_closing_sessions(&self) {
         if let Some(running) = self.running.get() {
             wait_for_closing_sessions(self, running).await;
         }
     }
 
-    /// A ping of a leader that counts has come.
+    /// Records a ping from a leader with a quorum. It updates the estimate of cluster time and postpones fencing.
     pub(crate) fn on_valid_ping(&self, ping_time: Timestamp) {
         let now = crate::now();
         self.clock.on_ping(ping_time, now);
         *self.last_leader_contact.lock() = Some(now);
     }
 
-    /// The leader says that the machine has ended this origin.
+    /// Handles the leader's report that the incarnation `ended` is over. The node fences itself if that is its current
+    /// one.
     pub(crate) fn on_incarnation_ended(&self, ended: IncarnationId) {
         self.with_sessions(|sessions| {
             if matches!(sessions.phase(), Phase::Open(current) | Phase::Opening(current) if current == ended) {
@@ -111,7 +113,7 @@ impl NodeContext {
         });
     }
 
-    /// Only a leader that a majority acknowledges answers.
+    /// Returns a read index and the current cluster time. Fails unless this node leads and a majority confirms it.
     pub(crate) async fn read_index(&self) -> Result<(u64, Timestamp), Status> {
         let running = self
             .running
@@ -130,6 +132,7 @@ impl NodeContext {
         Ok((index, timestamp))
     }
 
+    /// Returns this node's counters, including those of `tube` if it is given.
     pub(crate) fn local_counters(&self, tube: Option<&TubeName>) -> pb::CensusReply {
         let reply = self.with_sessions(|sessions| {
             let tube_refs = tube.map_or((0, 0), |tube| sessions.tube_ref_counts(tube));
@@ -142,7 +145,7 @@ impl NodeContext {
         }
     }
 
-    /// Whether this node was elected in `term` and nobody after it, as far as it knows.
+    /// Whether this node believes that it is the leader of `term`.
     pub(crate) fn is_leader_in(&self, term: u64) -> bool {
         self.running
             .get()
@@ -155,8 +158,8 @@ impl NodeContext {
             .is_none_or(|consensus| consensus.membership().members.len() <= 1)
     }
 
-    /// How long the reservations of a node that was last heard `age` ago are still kept. A single node keeps none,
-    /// because it is a drop-in replacement for beanstalkd, whose restart releases them.
+    /// Returns how long the reservations of a node that last responded `age` ago remain orphaned. A single node orphans
+    /// none, because it is a drop-in replacement for beanstalkd, whose restart releases them.
     pub(crate) fn orphan_ms(&self, age: Duration) -> u64 {
         match self.settings.keep_reservations {
             _ if self.is_single_node() => 0,

@@ -1,3 +1,5 @@
+//! Implements [`DataPlaneControl`], the interface through which membership and maintenance use the data plane.
+
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -12,10 +14,10 @@ use trellis_types::{GroupId, IncarnationId, NodeId, Timestamp};
 use super::{DataPlane, ServingState};
 use crate::{groups, membership::DataPlaneControl};
 
-/// How long a planned stop waits for the clients' commands under way.
+/// How long a graceful shutdown waits for the sessions to finish their commands and close.
 const CLOSE_SESSIONS_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What membership sees of a core.
+/// Several methods call an inherent method of the same name, which takes precedence over the trait's.
 impl DataPlaneControl for DataPlane {
     fn leader_contact_age(&self) -> Option<Duration> {
         self.leader_contact_age()

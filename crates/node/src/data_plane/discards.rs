@@ -10,15 +10,15 @@ use trellis_queue::DiscardReason;
 use trellis_types::{JobId, TubeName};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// Lines for each interval. Other queues wait for the next one.
+/// The maximum number of log lines per interval. The remaining queues wait for the next one.
 const LINES_MAX: usize = 20;
 
 type DiscardKey = (TubeName, DiscardReason);
 
-/// Discards that are not logged yet.
+/// The discarded messages that have not been logged yet.
 #[derive(Debug, Default)]
 pub(crate) struct DiscardLog {
-    /// The first message, and how many there were.
+    /// For each queue and reason, the ID of the first message and the number of messages.
     pending: BTreeMap<DiscardKey, (JobId, u64)>,
     /// The keys of `pending`, oldest first.
     order: Vec<DiscardKey>,

@@ -1,4 +1,4 @@
-//! Disconnects the clients of a draining node, by the [rules](crate::shedding) that let them finish their work.
+//! Disconnects the clients of a draining node, by the [rules](crate::drain_policy) that let them finish their work.
 
 use std::time::Duration;
 
@@ -11,19 +11,22 @@ use crate::{
     session::Phase,
 };
 
-/// How long load balancers may take to notice that this node is not ready. New clients are accepted until then.
+/// How long load balancers may take to notice that this node is not ready. A draining node that has peers accepts new
+/// clients for at most this long.
 pub(crate) const LOAD_BALANCER_DELAY: Duration = Duration::from_secs(5);
 
-/// If no client has arrived for this long, load balancers are assumed to have noticed.
+/// If no client has arrived for this long, load balancers are assumed to have noticed the drain.
 const ARRIVAL_GAP: Duration = Duration::from_secs(1);
 
-/// Delays the end of a drain until it is dropped, for a client whose work this node's sessions do not show.
+/// Makes a drain wait until this guard is dropped. It stands for a client whose work is not visible in this node's
+/// sessions, such as a worker that consumes another group's queue. The drain still ends at its timeout, and a single
+/// node ignores guards after the quiet period.
 pub struct DrainGuard(watch::Receiver<Option<ClientDrain>>);
 
 impl DrainGuard {
-    /// Resolves when the node drains.
+    /// Resolves when the node starts to drain.
     pub async fn draining(&mut self) {
-        // An error means that the node is gone.
+        // An error means that the data plane has been dropped.
         let _ = self.0.wait_for(Option::is_some).await;
     }
 }
@@ -34,15 +37,16 @@ impl DataPlane {
         DrainGuard(self.0.drain.subscribe())
     }
 
-    /// Hands out no more jobs, and disconnects clients as they finish theirs. Returns when all are gone, or after
-    /// `limit`.
+    /// Stops handing out jobs, and disconnects clients as they finish the ones that they have. Returns when none is
+    /// left to wait for, or after `timeout`.
     pub async fn drain_clients(&self, timeout: Duration) {
         let (context, start) = (&self.0, crate::now());
         let drain = context.with_sessions(|sessions| sessions.begin_drain(start));
         context.drain.send_replace(Some(drain));
         while crate::since(start) < timeout {
             let is_done = !context.advance_drain(drain) && !context.expects_clients(drain);
-            // The clients of a single node have nowhere else to go.
+            // Refuse new clients once load balancers have had time to react. A single node accepts them until the drain
+            // is done, because they have no other node to go to.
             if is_done
                 || (crate::since(drain.started_at) >= LOAD_BALANCER_DELAY
                     && !context.is_single_node())
@@ -62,7 +66,7 @@ impl DataPlane {
 }
 
 impl NodeContext {
-    /// Takes the next step for every session. Returns whether the drain has to wait for any.
+    /// Takes the next step of the drain for every session. Returns whether the drain must keep waiting.
     fn advance_drain(&self, drain: ClientDrain) -> bool {
         let now = crate::now();
         let ids = self.with_sessions(|sessions| sessions.session_ids());
@@ -75,14 +79,15 @@ impl NodeContext {
                     sessions.advance_drain(*id, without_jobs.binary_search(id).is_err(), now);
             }
         });
-        // The clients of a single node only come back to it, so it waits for nothing but running jobs.
+        // The clients of a single node would only reconnect to it, so after the quiet period it waits only for reserved
+        // jobs.
         match self.is_single_node() && crate::since(drain.started_at) > QUIET_PERIOD {
             true => without_jobs.len() < ids.len(),
             false => must_wait,
         }
     }
 
-    /// Whether a load balancer may still send clients here although another node could serve them.
+    /// Whether a load balancer may still send clients here, although another node could serve them.
     fn expects_clients(&self, drain: ClientDrain) -> bool {
         let last_arrival = *self.last_arrival.lock();
         !self.is_single_node()
@@ -90,9 +95,9 @@ impl NodeContext {
             && last_arrival.is_some_and(|at| crate::since(at) < ARRIVAL_GAP)
     }
 
-    /// Keeps the connections that hold no job of this group.
+    /// Removes from `connections` those that have a reservation in this group.
     pub(crate) fn retain_without_jobs(&self, connections: &mut Vec<ConnectionId>) {
-        // Taken first and let go of: the machine's lock comes before the origin's.
+        // Release the session table before locking the state machine, which comes first in the lock order.
         let phase = self.with_sessions(|local| local.phase());
         if let (Phase::Open(local), Some(running)) = (phase, self.running.get()) {
             running.consensus.with_machine(|machine| {

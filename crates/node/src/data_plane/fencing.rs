@@ -1,3 +1,9 @@
+//! The tasks that open this node's incarnations and enforce its timeouts.
+//!
+//! A node that loses contact with the leader *fences* itself: it closes all its sessions before the node lease ends and
+//! the leader releases their reservations. It then increments its epoch on disk and opens a new incarnation. See design
+//! 7.2, 7.6 and 9.
+
 use std::{io, sync::Arc, time::Duration};
 
 use tracing::{info, warn};
@@ -7,7 +13,8 @@ use trellis_types::{Epoch, IncarnationId};
 use super::{BUSY_CHECK_INTERVAL, FENCE_SLACK, IDLE_CHECK_INTERVAL, NodeContext};
 use crate::{CloseReason, session::Phase};
 
-/// Draws a run whenever there is no origin: at the start, and after every fence.
+/// Increments the epoch and begins to open a new incarnation whenever the node has none: at startup and after fencing.
+/// It does not do so while clients are blocked or the node is shutting down.
 pub(super) async fn open_incarnations(
     context: Arc<NodeContext>,
     next_epoch: Arc<dyn Fn() -> io::Result<Epoch> + Send + Sync>,
@@ -37,7 +44,7 @@ pub(super) async fn open_incarnations(
                 }
             });
         }
-        // The senders live as long as the core.
+        // The senders live as long as the context, so these errors are not expected.
         tokio::select! {
             changed = phase.changed() => if changed.is_err() { return },
             changed = block_reason.changed() => if changed.is_err() { return },
@@ -45,15 +52,16 @@ pub(super) async fn open_incarnations(
     }
 }
 
-/// Fences when no leader is heard, and tells clients whose commands have waited too long.
+/// Fences the node when it has lost contact with the leader, and fails requests that have exceeded `commit_timeout`. It
+/// also resumes throttled kicks and flushes the log of discarded messages.
 pub(super) async fn check_timeouts(context: Arc<NodeContext>) {
     let fence_after = context.settings.fence_after();
-    // A command that comes in between is looked at long before it is overdue.
+    // Even when idle, check often enough to notice a new command well before it times out.
     let idle_interval =
         (context.settings.commit_timeout / 2).clamp(BUSY_CHECK_INTERVAL, IDLE_CHECK_INTERVAL);
     let mut delay = BUSY_CHECK_INTERVAL;
     loop {
-        // Whatever comes first.
+        // Sleep for the delay, or until a throttled kick needs an earlier check.
         let _ = tokio::time::timeout(delay, context.timeouts_wakeup.notified()).await;
         let now = crate::now();
         context.discards.lock().flush(now);
@@ -79,7 +87,7 @@ pub(super) async fn check_timeouts(context: Arc<NodeContext>) {
             idle_interval
         };
         if let Some(last_contact) = last_contact {
-            // Not later than the moment at which it has to be fenced.
+            // Wake up in time for the fencing deadline.
             let remaining = fence_after.saturating_sub(crate::since(last_contact));
             delay = delay.min((remaining + FENCE_SLACK).max(FENCE_SLACK));
         }

@@ -6,19 +6,21 @@ use super::{DataPlane, NodeContext};
 use crate::incidents::IncidentReport;
 
 impl DataPlane {
-    /// Reports that this node may have kept a message of any queue from its worker, or a worker from settling one.
+    /// Reports that this node may have kept a message of any queue from its worker, or a worker from settling one. The
+    /// leader then records a cluster fault (ADR 0015).
     pub fn report_incident(&self) {
         self.0.incidents.lock().add();
     }
 
-    /// As [`Self::report_incident`], for the deliveries of one queue, which may belong to another group.
+    /// Like [`Self::report_incident`], but only for the deliveries of one queue, which may belong to another group.
     pub fn report_queue_incident(&self, queue: &TubeName) {
         self.0.incidents.lock().add_for_queue(queue.clone());
     }
 }
 
 impl NodeContext {
-    /// Each stage of a shutdown counts as an incident, too.
+    /// Returns the incident counts to report to a leader. The start of a drain and the start of a shutdown each count
+    /// as one incident.
     pub(crate) fn incidents(&self) -> IncidentReport {
         let undelivered = std::mem::take(&mut self.sessions.lock().undelivered_leases);
         let mut incidents = self.incidents.lock();

@@ -1,3 +1,13 @@
+//! The data plane: the half of a node that serves clients.
+//!
+//! [`DataPlane`] is the public handle, and [`NodeContext`] the state that its tasks share. At its center is the session
+//! table, a state machine without I/O. [`DataPlane::start`] spawns the tasks around it. They open incarnations, forward
+//! batches to the leader, lead when this node is elected, serve reads, check timeouts and notify reserves that span
+//! groups. Replies to writes come from `apply`, through [`DataPlaneObserver`].
+//!
+//! Lock order: state machine, then session table. [`NodeContext::with_sessions`] delivers replies only after it has
+//! released the session table. See design 5 to 9.
+
 mod claims;
 mod context;
 mod control;
@@ -54,43 +64,45 @@ pub use serving_state::ServingState;
 pub use submit::SubmitError;
 pub use worker::Worker;
 
-/// How often leases and overdue commands are looked at.
+/// How often timeouts are checked while batches or reads are pending.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The same while nobody waits for a leader: whoever comes then waits for seconds before it matters.
+/// The longest interval between those checks while nothing is pending. A new command normally has seconds until it
+/// times out.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How exactly the end of the lease is looked at.
+/// The check for fencing is scheduled this long after its deadline, so that the deadline has passed when it runs.
 const FENCE_SLACK: Duration = Duration::from_millis(10);
 
-/// The core of a node that takes part in a cluster: its sessions, its side of the protocol with
-/// the leader, and the leader's side whenever it leads.
+/// A handle to the half of a node that serves clients: its sessions, its stream to the leader, and the leader task
+/// while it leads.
 ///
-/// It is made first, so that its [`listener`](Self::listener) can be given to consensus, and
-/// started when Raft runs.
+/// It is created before consensus, which needs its [`apply_observer`](Self::apply_observer), and is started once Raft
+/// runs.
 #[derive(Clone)]
 pub struct DataPlane(pub(crate) Arc<NodeContext>);
 
-/// What a core needs to run.
+/// The dependencies that [`DataPlane::start`] needs.
 pub struct DataPlaneParts {
-    /// Of this node, built with [`Core::listener`] and running.
+    /// This node's consensus. It must be running, and built with [`DataPlane::apply_observer`].
     pub consensus: Consensus,
-    /// The other nodes.
+    /// The client for calls to other nodes.
     pub peers: Arc<dyn PeerCalls>,
-    /// Raises the run counter on disk and syncs it: called before every new origin, where blocking
-    /// is allowed. An error is a failed disk: the process stops.
+    /// Increments and syncs the epoch on disk, and returns it. It is called on a blocking thread before each new
+    /// incarnation. An error means that the disk has failed, and stops the process.
     pub next_epoch: Arc<dyn Fn() -> io::Result<Epoch> + Send + Sync>,
 }
 
-/// Why the leader did not do what it was asked to.
+/// The reason why [`DataPlane::propose`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaderCommandError {
-    /// This node does not lead.
+    /// This node is not the leader, so nothing was proposed.
     #[error("this node is not the leader")]
     NotLeader,
-    /// It may or may not have been done.
+    /// The outcome is unknown: the entry may still be committed.
     #[error("the proposal failed: {0}")]
     Failed(String),
 }
 
+/// The state that the tasks and sessions of the data plane share.
 pub(crate) struct NodeContext {
     pub(crate) node_id: NodeId,
     pub(crate) settings: NodeSettings,
@@ -99,40 +111,45 @@ pub(crate) struct NodeContext {
     pub(crate) sharding: ShardingState,
     pub(crate) bodies: Arc<dyn BodyStore>,
     pub(crate) clock: ClusterClock,
-    /// Wakes the forwarder.
+    /// Wakes the forwarder, which sends batches to the leader.
     pub(crate) forwarder_wakeup: Notify,
-    /// Wakes who looks after leases and the like: something is due earlier than it was.
+    /// Wakes `check_timeouts` early, because a throttled kick may be due before its next check.
     timeouts_wakeup: Notify,
+    /// Publishes the phase of the session table to the tasks.
     pub(crate) phase: watch::Sender<Phase>,
     pub(crate) reads: ReadQueue,
+    /// The leader task, while this node leads.
     pub(crate) leader: Mutex<Option<LeaderHandle>>,
-    /// What the disks of a majority have, while this node leads.
+    /// While this node leads: how many more bytes of entries fit on the disks of a majority.
     pub(crate) disk_quota: DiskQuota,
-    /// The feature level of a cluster that this node forms; 0 if it forms none.
+    /// The feature level of a cluster that this node bootstraps, or 0 if it has not been set.
     pub(crate) initial_level: AtomicU32,
     pub(crate) started_at: Instant,
-    /// See [`Core::report_incident`].
+    /// See [`DataPlane::report_incident`].
     incidents: Mutex<crate::incidents::Incidents>,
     pub(crate) discards: Mutex<discards::DiscardLog>,
     pub(crate) queue_metrics: Mutex<QueueMetrics>,
+    /// Empty until [`DataPlane::start`].
     running: OnceLock<RunningParts>,
     serving_state: watch::Sender<ServingState>,
-    /// False while a door is about to open its addresses.
+    /// False while the beanstalkd frontend has not opened its listeners.
     is_listening: AtomicBool,
-    /// When a leader that counts was last heard.
+    /// When the latest ping from a leader with a quorum arrived.
     last_leader_contact: Mutex<Option<Instant>>,
-    /// Set once the node drains. The drain waits for all receivers to be dropped.
+    /// Set once the node drains. The drain waits for the receivers to be dropped; see [`DrainGuard`].
     pub(crate) drain: watch::Sender<Option<ClientDrain>>,
-    /// When a client last connected or made a request without a connection.
+    /// When a beanstalkd client last connected, or [`DataPlane::submit`] was last called. A drain uses this to see
+    /// whether load balancers still send clients.
     last_arrival: Mutex<Option<Instant>>,
     totals: Mutex<TotalsTable>,
-    /// No new origin after this one.
+    /// Set when the node shuts down. It then opens no further incarnation.
     stopping: Mutex<bool>,
-    /// Why no client may be served, as long as that is so.
+    /// The reason given to [`DataPlane::block_clients`], while it applies.
     block_reason: watch::Sender<Option<&'static str>>,
     tasks: Mutex<JoinSet<()>>,
 }
 
+/// The dependencies that exist only after [`DataPlane::start`].
 #[derive(Clone)]
 pub(crate) struct RunningParts {
     pub(crate) consensus: Consensus,
@@ -140,12 +157,12 @@ pub(crate) struct RunningParts {
 }
 
 impl DataPlane {
-    /// A core that does not serve yet. `bodies` are those of the state store.
+    /// Creates a data plane that does not serve clients yet. `bodies` reads job bodies from the state store.
     pub fn new(node_id: NodeId, settings: NodeSettings, bodies: Arc<dyn BodyStore>) -> Self {
         Self::with_wall_clock(WallClock::default(), node_id, settings, bodies)
     }
 
-    /// As [`Self::new`], on a machine whose wall clock is `wall`.
+    /// Like [`Self::new`], but with the given wall clock.
     pub fn with_wall_clock(
         wall_clock: WallClock,
         node_id: NodeId,
@@ -190,13 +207,13 @@ impl DataPlane {
         }))
     }
 
-    /// What consensus is to be built with.
+    /// Returns the observer that consensus must be built with.
     pub fn apply_observer(&self) -> DataPlaneObserver {
         DataPlaneObserver::new(self.0.clone())
     }
 
-    /// Starts everything; to be called once, inside a runtime. Clients are served when this node
-    /// has applied its own OpenOrigin.
+    /// Spawns the tasks. Call this once, inside a runtime. The node serves clients after it has applied the entry that
+    /// opens its incarnation.
     pub fn start(&self, parts: DataPlaneParts) {
         let DataPlaneParts {
             consensus,
@@ -222,27 +239,24 @@ impl DataPlane {
         tasks.spawn(check_timeouts(self.0.clone()));
     }
 
-    /// Ends all tasks. Sessions are not told.
+    /// Aborts the tasks that [`Self::start`] spawned, without notifying the sessions.
     pub async fn shutdown(&self) {
         let mut tasks = std::mem::take(&mut *self.0.tasks.lock());
         tasks.shutdown().await;
     }
 
-    /// Whether clients are served.
+    /// Watches whether this node serves clients.
     pub fn serving_state(&self) -> watch::Receiver<ServingState> {
         self.0.serving_state.subscribe()
     }
 
-    /// Whether the door that clients come through has opened its addresses.
+    /// Records whether the beanstalkd frontend has opened its listeners.
     pub fn set_listening(&self, is_listening: bool) {
         self.0.is_listening.store(is_listening, Ordering::Release);
     }
 
-    /// A new client.
-    ///
-    /// # Errors
-    ///
-    /// [`Refused`]: the node does not serve, or has as many clients as it may have.
+    /// Opens a session for a beanstalkd connection, whose replies go to `sink`. In a sharded cluster, the session gets
+    /// a router. Fails if the node is not serving clients or has reached its connection limit.
     pub fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, OpenSessionError> {
         *self.0.last_arrival.lock() = Some(crate::now());
         if let Some(table) = self.0.sharding.table() {
@@ -255,15 +269,17 @@ impl DataPlane {
         Ok(Session::new(id, reply_queue, self.0.clone()))
     }
 
-    /// Whether puts of this node's clients get `DRAINING` (SIGUSR1).
+    /// Enables or disables drain mode (SIGUSR1), in which this node replies `DRAINING` to puts.
     pub fn drain_puts(&self, enabled: bool) {
         self.0
             .with_sessions(|sessions| sessions.drain_mode = enabled);
     }
 
-    /// Lets go of all clients in good order: no new ones, what is under way is answered, then
-    /// every session is closed. Returns when all are gone and the cluster knows, or after
-    /// `timeout`. There is no way back.
+    /// Closes all sessions gracefully for a shutdown. This cannot be undone.
+    ///
+    /// New sessions are refused, and each existing one closes when its submitted commands have been answered. Those
+    /// that remain after half of `timeout` are closed anyway. The wait ends when the log has recorded the end of all
+    /// sessions, or after `timeout`. The node then fences itself and sends its final counters to its peers.
     pub async fn close_sessions(&self, timeout: Duration) {
         *self.0.stopping.lock() = true;
         let deadline = tokio::time::Instant::now() + timeout;
@@ -302,7 +318,7 @@ impl DataPlane {
                     None => std::future::pending().await,
                 }
             };
-            // Whatever comes first.
+            // Check again after the next entry, or after the interval.
             let _ = tokio::time::timeout(BUSY_CHECK_INTERVAL, next_apply).await;
         }
         self.0
@@ -312,7 +328,8 @@ impl DataPlane {
         }
     }
 
-    /// Lets no client in for as long as there is a reason, and gives up those who are there.
+    /// With a reason, closes all sessions and opens no new incarnation, so that the node serves no clients. `None`
+    /// lifts the block.
     pub fn block_clients(&self, reason: Option<&'static str>) {
         let changed = self
             .0
@@ -337,13 +354,13 @@ impl DataPlane {
         }
     }
 
-    /// How long ago a leader that counts was heard; `None` if none was since the start.
+    /// Returns the time since the latest ping from a leader with a quorum, or `None` if there has been none.
     pub fn leader_contact_age(&self) -> Option<Duration> {
         let last_contact = *self.0.last_leader_contact.lock();
         last_contact.map(|last_contact| crate::now().saturating_duration_since(last_contact))
     }
 
-    /// Ready means: listeners open and a counting leader heard lately enough.
+    /// Whether this node serves clients and has had contact with a leader within [`NodeSettings::ready_within`].
     pub fn is_ready(&self) -> bool {
         matches!(*self.0.serving_state.borrow(), ServingState::Open { .. })
             && self
@@ -351,23 +368,23 @@ impl DataPlane {
                 .is_some_and(|age| age <= self.0.settings.ready_within())
     }
 
-    /// What this node measures by itself. Cloning shares the histograms.
+    /// Returns the histograms of the write path. Clones share them.
     pub fn metrics(&self) -> NodeMetrics {
         self.0.with_sessions(|sessions| sessions.metrics.clone())
     }
 
-    /// What the front end of this node counts.
+    /// Returns this node's own command and connection counters.
     pub fn counters(&self) -> Counters {
         self.0.with_sessions(|sessions| sessions.counters)
     }
 
-    /// Reads the metrics of the managed queues. `apply` waits meanwhile.
+    /// Reads the metrics of the managed queues. `read` must be quick, because it can block `apply`.
     pub fn queue_metrics<R>(&self, read: impl FnOnce(&QueueMetrics) -> R) -> R {
         read(&self.0.queue_metrics.lock())
     }
 
-    /// A short look at the replicated state as this node has applied it; `None` before the start.
-    /// Apply waits meanwhile.
+    /// Reads the state machine as this node has applied it, without a read index. Returns `None` before
+    /// [`Self::start`]. `read` must be quick, because it blocks `apply`.
     pub fn with_machine<R>(&self, read: impl FnOnce(&trellis_queue::Machine) -> R) -> Option<R> {
         self.0
             .running
@@ -375,47 +392,50 @@ impl DataPlane {
             .map(|running| running.consensus.with_machine(read))
     }
 
-    /// The content of a job that a [`look`](Self::look) finds. To be asked for during that look: from then on it is kept.
+    /// Keeps the body of a job readable, even if the job is deleted. Call this inside the [`Self::with_machine`]
+    /// closure that found the job.
     pub fn pin_body(&self, job: JobId, bytes: u32) -> PinnedBody {
         self.0.bodies.pin_body(job, bytes)
     }
 
-    /// This node's clock, for answers to hello and to requests for votes.
+    /// Returns this node's clock reading, for responses to hellos and vote requests.
     pub fn clock_report(&self) -> pb::Clock {
         self.0.clock.reading().into()
     }
 
-    /// Whether no client of this node is waiting for a commit.
+    /// Whether it is certain that no client of this node is waiting for a reply. The leader may then delay its commit
+    /// notices to this node.
     pub(crate) fn is_idle(&self) -> bool {
         !self.0.sessions.lock().may_have_waiting_client()
     }
 
-    /// What another node said of its clock in an answer to hello, just now.
+    /// Records the clock reading in a hello response that has just arrived from `node`.
     pub fn on_clock_report(&self, node: NodeId, clock: pb::Clock) {
         self.0.clock.record_reading(node, clock.into());
     }
 
-    /// Forgets the clocks of nodes for which `keep` is false.
+    /// Drops the clock readings of the nodes for which `keep` returns false.
     pub fn retain_clocks(&self, keep: impl Fn(NodeId) -> bool) {
         self.0.clock.retain_peers(keep);
     }
 
-    /// Cluster time as this node estimates it.
+    /// Returns this node's estimate of cluster time, or `None` before the first ping from a leader.
     pub fn cluster_time(&self) -> Option<Timestamp> {
         self.0.clock.now()
     }
 
-    /// Milliseconds since 1970, by the clocks of most nodes. It may jump; cluster time does not.
+    /// Returns the lower median of the wall clocks of this node and its peers, in milliseconds since 1970. Unlike
+    /// cluster time, it can jump in either direction.
     pub fn wall_ms(&self) -> u64 {
         self.0.clock.median_wall_ms()
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Whether the leader task is running on this node.
     pub fn is_leader(&self) -> bool {
         self.0.leader.lock().is_some()
     }
 
-    /// Leader only: whether an open origin of `node` is present. `false` on any other node.
+    /// Whether this node leads and considers an incarnation of `node` live.
     pub fn is_live(&self, node: NodeId) -> bool {
         let leader = self.0.leader.lock().clone();
         leader.is_some_and(|leader| {
@@ -426,12 +446,8 @@ impl DataPlane {
         })
     }
 
-    /// Leader only: proposes commands of the leader itself as one entry; the index at which this
-    /// node has applied it.
-    ///
-    /// # Errors
-    ///
-    /// [`LeadError`]; after `Failed` it may have been done all the same.
+    /// Proposes `commands` in one entry, and returns its index once this node has applied it. Only the leader can do
+    /// this. After [`LeaderCommandError::Failed`], the entry may still be committed.
     pub async fn propose(&self, commands: Vec<LeaderCommand>) -> Result<u64, LeaderCommandError> {
         let leader = self.0.leader.lock().clone();
         let leader = leader.ok_or(LeaderCommandError::NotLeader)?;
@@ -447,7 +463,7 @@ impl DataPlane {
         }
     }
 
-    /// Serves a `Forward` call. `from` is who sends it, if the caller knows.
+    /// Serves a forward stream. If `from` is given, the stream must belong to an incarnation of that node.
     pub fn forward(
         &self,
         from: Option<NodeId>,
@@ -456,11 +472,8 @@ impl DataPlane {
         serve_forward(self.0.clone(), from, upstream)
     }
 
-    /// Serves the `ReadIndex` call.
-    ///
-    /// # Errors
-    ///
-    /// FAILED_PRECONDITION if this node does not lead, UNAVAILABLE if no majority acknowledges it.
+    /// Serves the `ReadIndex` call. Fails with `FAILED_PRECONDITION` if this node does not lead, and with `UNAVAILABLE`
+    /// if it is starting or no majority confirms it.
     pub async fn read_index(&self) -> Result<pb::ReadIndexReply, Status> {
         let (index, timestamp) = self.0.read_index().await?;
         Ok(pb::ReadIndexReply {
@@ -469,11 +482,8 @@ impl DataPlane {
         })
     }
 
-    /// Serves the `Census` call.
-    ///
-    /// # Errors
-    ///
-    /// INVALID_ARGUMENT if the tube has no tube's name.
+    /// Serves the `Census` call, which returns this node's counters and exchanges cumulative totals. Fails with
+    /// `INVALID_ARGUMENT` if the tube name is invalid.
     pub fn census(&self, request: &pb::CensusRequest) -> Result<pb::CensusReply, Status> {
         let tube = request
             .tube

@@ -1,9 +1,11 @@
+//! The queue that passes reads from the session table to the read task.
+
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::session::PendingRead;
 
-/// Reads that wait for the next request to the leader.
+/// The reads that wait for the next read index request.
 #[derive(Default)]
 pub(crate) struct ReadQueue {
     pub(super) pending: Mutex<Vec<PendingRead>>,

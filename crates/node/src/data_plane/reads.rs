@@ -1,3 +1,13 @@
+//! Serves reads, such as `peek` and `stats`, without writing to the log.
+//!
+//! A linearizable read requests a read index from the leader, waits until this node has applied it, and then reads the
+//! local state machine. All queued reads share one request. A read cannot join a request that has already been sent,
+//! because that index could miss a write that completed before the read began.
+//!
+//! A *poll*, which is a reserve or pull with a timeout of zero, is treated as a read while no job is ready for it, so
+//! that idle workers write no entries. With `reads = "local"`, reads skip the read index, but polls do not. See design
+//! 6.2 and 8.
+
 use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Semaphore;
@@ -19,17 +29,14 @@ use crate::{
     session::{PendingRead, Phase, ReadQuery},
 };
 
-/// Requests for a read index that are under way at one time.
+/// The maximum number of batches of reads that are served concurrently. Each has its own read index request.
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
-/// One request.
+/// The timeout of one read index request.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-/// Makes reads, for as long as the process lives.
-///
-/// All reads of the moment share one request to the leader for a read index; one that comes later
-/// joins the next request. Source: design 6 and 8.
+/// Takes reads from the queue and serves them in batches, until the data plane shuts down.
 pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts) {
     let permits = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT_MAX));
     loop {
@@ -43,7 +50,7 @@ pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts
         let Ok(permit) = permits.clone().acquire_owned().await else {
             return;
         };
-        // Whoever has come while all rounds were under way comes along.
+        // Include the reads that arrived while this task waited for a permit.
         let reads = context.reads.take();
         let (context, running) = (context.clone(), running.clone());
         tokio::spawn(async move {
@@ -53,7 +60,7 @@ pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts
     }
 }
 
-/// Makes the reads that need no leader. Returns the rest.
+/// With `reads = "local"`, executes all reads except polls at once. Returns the reads that need a read index.
 fn serve_local_reads(
     context: &Arc<NodeContext>,
     running: &RunningParts,
@@ -75,8 +82,10 @@ fn serve_local_reads(
     reads
 }
 
-/// Polls for which something is ready go through the log. Called wherever they turn up, so that
-/// a poll that finds a job costs no more than any command.
+/// Removes from `reads` the polls that need the log, and submits them as commands. A poll needs it if a job is ready,
+/// or if its session has a reservation and may thus get `DEADLINE_SOON`.
+///
+/// This also runs before reads are queued, so that a poll that finds a job does not wait for a read index.
 pub(crate) fn submit_ready_polls(
     context: &NodeContext,
     running: &RunningParts,
@@ -111,6 +120,7 @@ pub(crate) fn submit_ready_polls(
     }
 }
 
+/// Returns a function that gives the session ID of a read, or `None` if no incarnation is open.
 fn session_id_lookup(context: &NodeContext) -> Option<impl Fn(&PendingRead) -> SessionId + use<>> {
     match context.with_sessions(|local| local.phase()) {
         Phase::Open(local) => Some(move |pending: &PendingRead| SessionId {
@@ -121,7 +131,8 @@ fn session_id_lookup(context: &NodeContext) -> Option<impl Fn(&PendingRead) -> S
     }
 }
 
-/// Asks until there is an index, or nobody waits any more.
+/// Gets a read index, waits until it is applied, and executes the reads. Retries with backoff until all of them have
+/// timed out or their sessions have ended.
 async fn serve_read_batch(
     context: &Arc<NodeContext>,
     running: &RunningParts,
@@ -161,13 +172,13 @@ async fn serve_read_batch(
         debug!(error, reads = reads.len(), "no read index");
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
-        // A new request: who waits now may come along.
+        // The next request has not been sent yet, so newly queued reads can share it.
         reads.extend(context.reads.take());
     }
 }
 
-/// Waits for the log to hear of those who have left this node with jobs in their hands, within a bound:
-/// whoever polls after them must not find nothing beside their jobs.
+/// Waits, for at most `commit_timeout`, until the log has released the reservations of the sessions that have closed on
+/// this node. Otherwise a poll could miss a job that a client has just given up by disconnecting (design 6.4).
 pub(super) async fn wait_for_closing_sessions(context: &NodeContext, running: &RunningParts) {
     let mut closing = context.with_sessions(|sessions| sessions.sessions_pending_close());
     let mut applied = running.consensus.applied();
@@ -181,10 +192,11 @@ pub(super) async fn wait_for_closing_sessions(context: &NodeContext, running: &R
             }
         }
     };
-    // Later nobody waits for an answer any more.
+    // After this time, the read that is waiting has timed out anyway.
     let _ = tokio::time::timeout(context.settings.commit_timeout, released).await;
 }
 
+/// Gets a read index and the cluster time from the leader, which may be this node.
 pub(super) async fn read_index(
     context: &NodeContext,
     running: &RunningParts,
@@ -219,7 +231,8 @@ pub(super) async fn read_index(
     }
 }
 
-/// Makes the reads from this node's own state, which is as new as they need it.
+/// Executes the reads on this node's state machine at the cluster time `timestamp`. The caller has ensured that the
+/// state is recent enough.
 fn execute_reads(
     context: &Arc<NodeContext>,
     running: &RunningParts,
@@ -240,7 +253,8 @@ fn execute_reads(
         ));
         false
     });
-    // Each list has every tube, and only the reply budget bounds them, so they are built one at a time.
+    // Each reply lists every tube, and only the reply budget limits their total size, so they are built and delivered
+    // one at a time.
     for pending in reads.extract_if(.., |pending| matches!(pending.query, ReadQuery::ListTubes)) {
         let list =
             |machine: &Machine| read_machine(machine, timestamp, &pending.query, &*context.bodies);
@@ -295,7 +309,7 @@ fn read_machine(
         None => SessionReply::NotFound,
     };
     match read {
-        // Looked again a moment ago: still nothing is ready.
+        // `submit_ready_polls` has just found no job for this poll.
         ReadQuery::Poll(_) => SessionReply::TimedOut,
         ReadQuery::Peek(job) => found(Some(*job)),
         ReadQuery::PeekReady(tube) => found(machine.peek_ready(tube)),
@@ -307,13 +321,14 @@ fn read_machine(
                 SessionReply::JobStats(Box::new(view))
             }),
         ReadQuery::ListTubes => SessionReply::Tubes(machine.tubes().cloned().collect()),
-        // These need other nodes.
+        // These need other nodes, so `execute_reads` handles them separately.
         ReadQuery::Stats | ReadQuery::StatsTube(_) | ReadQuery::Holder(..) => {
             SessionReply::InternalError
         }
     }
 }
 
+/// Executes `stats` or `stats-tube`, which combine the state machine with the counters of all members.
 async fn read_stats(
     context: &Arc<NodeContext>,
     running: &RunningParts,

@@ -1,18 +1,20 @@
+//! The state that tells the frontends whether to accept clients.
+
 use std::fmt;
 
 use trellis_types::IncarnationId;
 
-/// Whether clients are served.
+/// Whether this node serves clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServingState {
-    /// Listen and connect.
+    /// The node accepts sessions, so the frontends should listen.
     Open {
-        /// Under which origin.
+        /// The incarnation that owns the sessions.
         incarnation: IncarnationId,
     },
-    /// Close listeners; every session's sink has been or is being closed.
+    /// The frontends should close their listeners. All sessions have been closed or are being closed.
     Closed {
-        /// What clients and operators may be told.
+        /// An explanation for clients and operators.
         reason: &'static str,
     },
 }

@@ -1,4 +1,4 @@
-//! Collects the statistics that each node counts by itself.
+//! Collects the counters that each node keeps locally, for `stats` and `stats-tube` (design 8.3).
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,24 +11,28 @@ use trellis_wire::beanstalk::StatsCounter;
 use super::{NodeContext, RunningParts};
 use crate::{Counters, ServerStats, session::Phase};
 
-/// How long a node that starts or stops waits for the others to exchange totals.
+/// How long [`share_totals`] waits for each other member.
 const SHARE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the front ends of all nodes that answered count.
+/// The sum of the local counters of all members that responded.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterCounters {
     counters: Counters,
+    /// The number of connections that use the requested tube.
     pub(crate) using: u64,
+    /// The number of connections that watch the requested tube.
     pub(crate) watching: u64,
-    /// Clients that wait for the tube and for one of another group.
+    /// The number of reserves that wait for the requested tube and span several groups. The state machine does not know
+    /// them.
     pub(crate) waiting: u64,
-    /// Clients that wait in several groups.
+    /// The number of clients of these members that wait in several groups.
     multi_group_waiters: u64,
-    /// Members that did not answer in time, by name. Never summed as zero without being named.
+    /// The names of the members that did not respond. They are reported so that an incomplete sum can be recognized.
     unresponsive: Vec<String>,
 }
 
-/// Asks all members at once, with one deadline. Without a tube, the cumulative counters include absent members.
+/// Queries the members concurrently and sums their counters. Without a tube, the cumulative counters also include the
+/// last known totals of unreachable and former members.
 pub(crate) async fn collect_counters(
     context: &Arc<NodeContext>,
     running: &RunningParts,
@@ -52,7 +56,7 @@ pub(crate) async fn collect_counters(
     cluster.unresponsive.sort();
     if tube.is_none() {
         context.totals.lock().sum_into(&mut cluster.counters);
-        // The totals that the client is about to see must survive the loss of this node, too.
+        // Pass the totals on, so that a later `stats` shows no lower values if this node fails.
         let (context, running) = (context.clone(), running.clone());
         tokio::spawn(async move { share_totals(&context, &running).await });
     }
@@ -68,7 +72,7 @@ pub(super) async fn share_totals(context: &NodeContext, running: &RunningParts) 
     query_members(context, running, &request, SHARE_TIMEOUT).await;
 }
 
-/// Fetches what earlier processes of this node have counted, as soon as it is in contact with its cluster.
+/// Fetches the totals of this node's earlier processes from its peers, as soon as its first incarnation is open.
 pub(super) async fn restore_totals(context: Arc<NodeContext>, running: RunningParts) {
     let mut phase = context.phase.subscribe();
     if phase
@@ -80,8 +84,8 @@ pub(super) async fn restore_totals(context: Arc<NodeContext>, running: RunningPa
     }
 }
 
-/// Returns the reply of each other member, or its name if there is none. Members that the leader has suspended or
-/// expired are not asked.
+/// Returns the reply of each other member, or its name if there is no reply. Members that the leader has suspended or
+/// expired are not queried.
 async fn query_members(
     context: &NodeContext,
     running: &RunningParts,
@@ -122,7 +126,7 @@ async fn query_members(
 }
 
 impl NodeContext {
-    /// Merges another node's totals and this node's current counters, and returns the result.
+    /// Merges `reported` and this node's current counters into the table of totals, and returns the whole table.
     pub(super) fn merge_totals(&self, reported: &[pb::NodeTotals]) -> Vec<pb::NodeTotals> {
         let counters = self.with_sessions(|sessions| sessions.counters);
         let mut totals = self.totals.lock();

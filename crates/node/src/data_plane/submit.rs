@@ -1,4 +1,5 @@
-//! One question, one answer: for doors whose clients have no connection that would stand for them.
+//! Executes single commands and read barriers for callers without a connection, such as the HTTP and SQS frontends.
+//! Each command gets a temporary session.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,32 +16,30 @@ use crate::{
     CloseReason, OpenSessionError, ReplyQueue, ReplySink, Session, SessionReply, SessionRequest,
 };
 
-/// Why there is no answer.
+/// A request ended without a reply. The variant determines whether a retry is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
-    /// This node serves nobody now, or has as many requests as it may have. Nothing was done.
+    /// The node is not serving clients, or has reached its session limit. The request had no effect.
     #[error("{0}")]
     Unavailable(#[from] OpenSessionError),
-    /// There was no majority in time. Nothing was done.
+    /// No leader with a majority was reachable within `commit_timeout`. The request had no effect.
     #[error("no majority of the nodes is reachable")]
     NoMajority,
-    /// It may or may not have been done.
+    /// A leader may have received the command, so it may still be applied. Retry only if it is idempotent.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
 }
 
-/// How long somebody who has gone is still waited for.
+/// How long to wait for the reply to a canceled pull. It is also the margin that is added to the timeout of a command.
 pub(super) const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks for a leader.
+/// The delay between attempts to get a read index.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl DataPlane {
-    /// Has one command carried out. If the caller goes away before the answer, a wait ends, and messages
-    /// that were leased for it are given back, unless the request has a name by which it can be repeated.
+    /// Executes one command in a temporary session and returns its reply.
     ///
-    /// # Errors
-    ///
-    /// [`Unanswered`]
+    /// Dropping the future cancels a blocked pull and releases any messages that were leased to it. If the pull has an
+    /// idempotency key, they stay leased, so that a retry receives them.
     pub async fn submit(&self, command: Command) -> Result<SessionReply, SubmitError> {
         let wait = match &command {
             Command::Pull(pull) => pull.wait.unwrap_or(Seconds(u32::MAX)),
@@ -67,7 +66,8 @@ impl DataPlane {
             pending: Some((session, receiver)),
             leased_queue,
         };
-        // Who waits is told by the machine when his time is up; without a majority nobody is.
+        // The state machine times out a blocked pull, but only while there is a majority. This local timeout covers the
+        // other case.
         let timeout = Duration::from_secs(wait.0.into())
             + 2 * self.0.settings.commit_timeout
             + LATE_REPLY_TIMEOUT;
@@ -79,18 +79,14 @@ impl DataPlane {
         to_submit_result(event.ok().and_then(Result::ok))
     }
 
-    /// Waits until this node has applied all that any client was told of before this was called. The
-    /// cluster's time then.
-    ///
-    /// # Errors
-    ///
-    /// [`Unanswered::NoMajority`]
+    /// A read barrier: waits until this node has applied every entry that was committed before the call. Returns the
+    /// leader's cluster time, or [`SubmitError::NoMajority`] after `commit_timeout`.
     pub async fn catch_up(&self) -> Result<Timestamp, SubmitError> {
         let running = self.0.running.get().ok_or(SubmitError::NoMajority)?;
         let timeout = self.0.settings.commit_timeout;
         let caught_up = async {
             loop {
-                // While there is no leader for a moment, one waits as a command does.
+                // Retry during an election, so that a read waits for a new leader as a command does.
                 if let Ok((index, timestamp)) = read_index(&self.0, running).await {
                     let applied = running.consensus.wait_applied(index, timeout).await;
                     return applied
@@ -105,25 +101,28 @@ impl DataPlane {
     }
 }
 
-/// What comes to somebody who has no connection: an answer, or the end.
+/// What a [`ReplySink`] receives: a reply, or the reason why the session was closed.
 pub(super) type SinkEvent = Result<SessionReply, CloseReason>;
 
-/// What that means to who asked; `None` is nothing in time.
+/// Converts an event into the result of a command. `None` means that nothing arrived in time.
 pub(super) fn to_submit_result(event: Option<SinkEvent>) -> Result<SessionReply, SubmitError> {
     match event {
+        // An API session gets this error only if the command had no effect. If the outcome is unknown, it is closed
+        // instead.
         Some(Ok(SessionReply::InternalError)) => Err(SubmitError::NoMajority),
-        // A look that found nothing.
+        // The pull found no message.
         Some(Ok(SessionReply::TimedOut)) => Ok(SessionReply::Pulled(Vec::new())),
         Some(Ok(reply)) => Ok(reply),
         Some(Err(_)) | None => Err(SubmitError::OutcomeUnknown),
     }
 }
 
-/// A question under way.
+/// Cleans up when the future of [`DataPlane::submit`] is dropped before the reply arrives.
 struct CancelGuard {
     data_plane: DataPlane,
+    /// The session and its reply channel, until the wait for the reply has ended.
     pending: Option<(Session, oneshot::Receiver<SinkEvent>)>,
-    /// Of which queue messages may come that would have to be given back.
+    /// The queue of a pull whose leased messages must be released if nobody receives them.
     leased_queue: Option<TubeName>,
 }
 
@@ -165,7 +164,8 @@ impl Drop for CancelGuard {
                     tube: queue.clone(),
                     items,
                 };
-                // Otherwise they return when their leases expire, which is no fault of a worker.
+                // If the release fails, the messages return when their leases expire. The incident keeps that from
+                // counting as a failed delivery.
                 if data_plane
                     .submit(Command::Settle(Box::new(settle)))
                     .await
@@ -178,13 +178,13 @@ impl Drop for CancelGuard {
     }
 }
 
-/// Takes the one answer.
+/// A sink that passes on only the first reply, or the close of the session.
 struct OneshotSink(Mutex<Option<oneshot::Sender<SinkEvent>>>);
 
 impl OneshotSink {
     fn send(&self, event: SinkEvent) {
         if let Some(sender) = self.0.lock().take() {
-            // Nobody may be there any more.
+            // The caller may have stopped waiting.
             let _ = sender.send(event);
         }
     }

@@ -1,5 +1,4 @@
-//! Somebody who takes messages, keeps them while he works, and says what became of them, without a connection of
-//! beanstalkd's protocol.
+//! Long-lived sessions for workers that do not use the beanstalkd protocol, such as WebSocket workers and webhooks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,8 +14,10 @@ use crate::{
     CloseReason, OpenSessionError, ReplyQueue, ReplySink, Session, SessionReply, SessionRequest,
 };
 
-/// A session for one command after the other. What it holds returns when it is dropped, and when this node dies;
-/// that is no failure of the message. [`Self::disconnect`] makes it one.
+/// A session that executes one command at a time and can reserve messages.
+///
+/// If the worker is dropped or this node fails, its messages return to their queues without a failure being counted.
+/// [`Self::disconnect`] counts one.
 pub struct Worker {
     session: Session,
     replies: mpsc::UnboundedReceiver<SinkEvent>,
@@ -24,11 +25,7 @@ pub struct Worker {
 }
 
 impl DataPlane {
-    /// Begins a session that may hold messages.
-    ///
-    /// # Errors
-    ///
-    /// [`Refused`]: this node serves nobody now, or has as many requests and workers as it may have.
+    /// Opens a worker session. Fails if the node is not serving clients or has reached its limit of API sessions.
     pub fn worker(&self) -> Result<Worker, OpenSessionError> {
         let (sender, replies) = mpsc::unbounded_channel();
         let reply_queue = ReplyQueue::new(Arc::new(ChannelSink(sender)));
@@ -46,20 +43,18 @@ impl DataPlane {
 }
 
 impl Worker {
-    /// Ends the session because its client's connection broke: the messages that it holds have failed.
+    /// Ends the session because its client's connection broke. Its reserved messages count as failed.
     pub fn disconnect(mut self) {
         self.session.drop_is_disconnect = true;
     }
 
-    /// Has one command carried out. If the future is dropped before the answer, the worker has to be dropped, too:
-    /// the answer would be taken for that to the next command.
+    /// Executes one command and returns its reply. The worker should be discarded after an error.
     ///
-    /// # Errors
-    ///
-    /// [`Unanswered`]; after that the worker is of no use any more.
+    /// If the future is dropped before the reply arrives, the worker must be dropped too. Otherwise the next command
+    /// would receive that reply.
     pub async fn submit(&mut self, command: Command) -> Result<SessionReply, SubmitError> {
         let wait = match &command {
-            // Without end: whoever waits so long is told when the node lets him go.
+            // This pull has no timeout. It waits for a message or for the end of the session.
             Command::Pull(pull) if pull.wait.is_none() => None,
             Command::Pull(pull) => pull.wait,
             _ => Some(Seconds(0)),
@@ -83,15 +78,15 @@ impl Worker {
         to_submit_result(event)
     }
 
-    /// Waits for messages until some come, or it is `over`. What comes in that moment comes all the same. The worker is
-    /// gone if its session is.
+    /// Executes a pull, and cancels it when `cancel` resolves. Messages that are assigned before the cancellation takes
+    /// effect are still returned. Also returns the worker, unless the cancellation failed.
     pub(crate) async fn submit_cancelable(
         mut self,
         pull: Command,
         cancel: impl Future<Output = ()>,
     ) -> (Option<Self>, Result<SessionReply, SubmitError>) {
         let result = tokio::select! {
-            // It is to be in line before anything else is done.
+            // Poll `submit` first, so that the pull is submitted even if `cancel` has already resolved.
             biased;
             reply = self.submit(pull) => Some(reply),
             () = cancel => None,
@@ -105,7 +100,8 @@ impl Worker {
         }
     }
 
-    /// Ends a wait that [`Self::ask`] began and that was given up, and returns what came of it in the last moment.
+    /// Cancels the blocked pull of an abandoned [`Self::submit`] and returns its reply, which may still contain
+    /// messages.
     async fn end_wait(mut self) -> Result<(SessionReply, Self), SubmitError> {
         self.session.on_hang_up();
         let event = tokio::time::timeout(LATE_REPLY_TIMEOUT, self.replies.recv()).await;
@@ -118,7 +114,7 @@ struct ChannelSink(mpsc::UnboundedSender<SinkEvent>);
 impl ReplySink for ChannelSink {
     fn deliver(&self, replies: &mut Vec<SessionReply>) {
         for reply in replies.drain(..) {
-            // Nobody may be there any more.
+            // The worker may have been dropped.
             let _ = self.0.send(Ok(reply));
         }
     }

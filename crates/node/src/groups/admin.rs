@@ -1,5 +1,7 @@
-//! Administrative commands that list, add, replace and remove groups, and place tubes. Any node accepts a
-//! change and forwards it to the leader of group 0, which executes it.
+//! Administrative commands that list, add, replace and remove groups, and place tubes.
+//!
+//! Any node accepts a change and forwards it to the leader of group 0, which executes it. The exception is a
+//! replacement of group 0, which the leader of the receiving node's own group executes.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -28,6 +30,7 @@ const GROUPS_LEVEL: u32 = 2;
 /// The timeout for a forwarded change.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// A description of the completed change for the operator, or the reason why it failed.
 type ChangeResult = Result<String, AdminError>;
 
 /// Reads the locally applied state.
@@ -39,6 +42,7 @@ pub(super) fn with_machine<R>(
     Some(consensus.with_machine(read))
 }
 
+/// Splits a cluster ID into its high and low halves, as the routing table stores it.
 pub(super) fn split_cluster_id(cluster: ClusterId) -> [u64; 2] {
     let low = |word: u128| u64::try_from(word & u128::from(u64::MAX)).unwrap_or_default();
     [low(cluster.0 >> 64), low(cluster.0)]
@@ -54,7 +58,7 @@ pub(super) fn link_client(
     Ok(LinkClient::new(channel))
 }
 
-/// Submits a change. It can be called on any node.
+/// Submits a change to the groups or placement rules. It can be called on any node.
 pub(crate) async fn submit_change(
     context: &Arc<ClusterContext>,
     change: GroupChange,
@@ -81,11 +85,13 @@ pub(crate) async fn submit_change(
     }
 }
 
+/// Executes a change if this node is the responsible leader. Otherwise forwards it to group 0 or to this group's
+/// leader.
 pub(super) async fn route_change(
     context: &Arc<ClusterContext>,
     request: pb::GroupChangeRequest,
 ) -> Result<pb::ChangeReply, Status> {
-    // When group 0 itself is replaced, every other group has to record that on its own.
+    // When group 0 itself is replaced, every other group must record that in its own log.
     let replaces_group_0 = matches!(
         &request.group_change,
         Some(GroupChange::Replace(group_change_request::Replace {
@@ -127,7 +133,7 @@ pub(super) async fn route_change(
         match timeout(FORWARD_TIMEOUT, response).await {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
             Ok(Err(_)) => {}
-            // The change may have been applied, so it must not be retried.
+            // The change may have been applied, so it is not sent to the next address.
             Err(_) => break,
         }
     }
@@ -253,7 +259,8 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     });
     let table = commit_table(context, &table, groups, rules(&table)).await?;
     adopt(context, address, number, Some(&table)).await?;
-    // Until they have reconnected, clients of both groups may see only one group.
+    // Clients that connected before there was a routing table see only their own group. Wait until they have been
+    // disconnected.
     tokio::time::sleep(RECONNECT_GRACE + Duration::from_millis(500)).await;
     Ok(format!(
         "added group {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"
@@ -325,7 +332,7 @@ async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult 
         )));
     }
     let mut groups = table.groups.clone();
-    // The number stays allocated, because clients may still refer to the group's job ids.
+    // The number stays allocated, because clients may still refer to the group's job IDs.
     for group in groups.iter_mut().filter(|group| group.number == number) {
         group.addresses.clear();
     }
@@ -333,8 +340,8 @@ async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult 
     Ok(format!("removed group {number}; its nodes can be stopped"))
 }
 
-/// Assigns the tubes that match `pattern` to groups. An empty `to` removes the rule, so that the other rules
-/// apply.
+/// Assigns the tubes that match `pattern` to the groups in `to`. An empty `to` removes the rule, so that the other
+/// rules apply.
 async fn place(context: &Arc<ClusterContext>, pattern: String, to: Vec<GroupId>) -> ChangeResult {
     let prefix = pattern.strip_suffix('*');
     let example = prefix.map_or_else(|| pattern.clone(), |prefix| format!("{prefix}x"));
@@ -442,7 +449,7 @@ pub struct GroupsOverview {
 pub struct ListedGroup {
     /// The group number.
     pub group: GroupId,
-    /// The group's cluster id.
+    /// The group's cluster ID.
     pub cluster: String,
     /// The peer addresses of its nodes.
     pub addresses: Vec<String>,

@@ -1,4 +1,8 @@
-//! Runs the router of one client: a task of its own, which alone touches it.
+//! Runs the router of one client connection and performs its I/O.
+//!
+//! One task owns the [`Router`], so it needs no lock. The client's requests and the events of its group sessions arrive
+//! on one channel. After each batch of inputs, the task drives the router and runs its actions: it opens group
+//! sessions, sends them requests, and delivers replies to the client.
 
 use std::{
     collections::BTreeMap,
@@ -28,37 +32,39 @@ use crate::{
     session::{Phase, SessionKind},
 };
 
-/// How long what a client has sent is still carried out when it has gone.
+/// How long a router keeps executing the requests of a client that has disconnected.
 const DISCONNECT_GRACE: Duration = Duration::from_secs(5);
 
-/// When a node hears first of other groups, clients that hold no job connect again at once, others within this
-/// time: they were let in without a router.
+/// Clients that connected before the node had a routing table have no router, and must reconnect. This is how long
+/// those with a reservation may take to finish it.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 
 const RECONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What happens to a client.
+/// An input to a router's task.
 pub(crate) enum RouterInput {
     Requests(Vec<SessionRequest>),
+    /// The client has closed its sending side, but some of its input may still be unread.
     HungUp,
+    /// The client has closed its sending side, and all its input has been read.
     HalfClosed,
-    /// The door has let go of the session.
+    /// The frontend has dropped the session.
     Disconnected,
-    /// From the leg of that number.
+    /// An event from a group session. The number distinguishes that session from earlier ones in the same group.
     Group(GroupId, u64, GroupEvent),
 }
 
-/// The way to a client's router.
+/// Sends inputs to the task of a client's router.
 pub(crate) struct RouterHandle(mpsc::UnboundedSender<RouterInput>);
 
 impl RouterHandle {
     pub(crate) fn send(&self, input: RouterInput) {
-        // The task is over when the client's connection is being closed.
+        // Sending fails only if the task has ended, and then the connection is being closed.
         let _ = self.0.send(input);
     }
 }
 
-/// A new client of a node that knows several groups.
+/// Opens a session for a client of a sharded cluster, and spawns the task of its router.
 pub(crate) fn connect(
     data_plane: &DataPlane,
     (home, table): (GroupId, Arc<RoutingTable>),
@@ -117,13 +123,14 @@ struct RouterTask {
     home: GroupId,
     id: ConnectionId,
     router: Router,
-    /// The leg at home.
+    /// The session in the home group, which is on this node.
     home_session: Option<GroupSession>,
+    /// The sessions in other groups, each with its number.
     remote_sessions: BTreeMap<GroupId, (u64, RemoteSession)>,
-    /// How many legs to others were opened.
+    /// The number of the latest session that was opened in another group.
     last_session_number: u64,
     inputs: mpsc::UnboundedSender<RouterInput>,
-    /// Counted among those that wait in several groups.
+    /// Whether this client is currently counted in `ShardingState::multi_group_waiters`.
     is_multi_group_waiter: bool,
 }
 
@@ -178,7 +185,7 @@ impl RouterTask {
         }
     }
 
-    /// Takes the next step of a drain, and returns the time of the following one.
+    /// Takes the next step of a drain, and returns when the following one is due.
     fn advance_drain(&mut self, drain: ClientDrain) -> Instant {
         let mut without_jobs = vec![self.id];
         self.data_plane.0.retain_without_jobs(&mut without_jobs);
@@ -194,6 +201,7 @@ impl RouterTask {
             RouterInput::HungUp => self.router.on_hang_up(),
             RouterInput::HalfClosed | RouterInput::Disconnected => self.router.on_input_end(),
             RouterInput::Group(group, number, event) => {
+                // Ignore late events from a session that has since been replaced.
                 let is_current = match group == self.home {
                     true => true,
                     false => self
@@ -211,7 +219,8 @@ impl RouterTask {
         }
     }
 
-    /// Does what the router wants; whether the client is over.
+    /// Runs the router's actions, batching consecutive requests to the same group. Returns whether the client's
+    /// connection was closed.
     fn run_actions(&mut self) -> bool {
         let mut replies: Vec<SessionReply> = Vec::new();
         let mut stats: Vec<RequestStats> = Vec::new();
@@ -235,14 +244,14 @@ impl RouterTask {
                     self.send(group, control);
                 }
                 RouterAction::Open(group) => {
-                    // What was meant for a leg that is over must not reach the new one.
+                    // Flush first, so that requests for a session that has ended do not reach its replacement.
                     self.send_batch(&mut batch);
                     self.open(group);
                 }
                 RouterAction::Close(reason) => close_reason = Some(reason),
             }
         }
-        // Before the commands: statistics count the one that asks for them.
+        // Record the statistics before sending, so that the reply to `stats` includes that command itself.
         self.record_stats(&mut stats);
         self.send_batch(&mut batch);
         let mut must_deliver = !replies.is_empty() && self.reply_queue.push(replies.into_iter());
@@ -254,6 +263,8 @@ impl RouterTask {
         if must_deliver {
             self.reply_queue.deliver();
         }
+        // If the client left without `quit` and the node is not stopping, its reserved messages count as failed in
+        // every group.
         if close_reason == Some(CloseReason::HalfClosed) && !self.data_plane.0.is_stopping() {
             self.home_session
                 .take()
@@ -309,7 +320,7 @@ impl RouterTask {
             .insert(group, (self.last_session_number, remote));
     }
 
-    /// Tells the node what its statistics need to know of this client.
+    /// Updates the node's count of clients that wait in several groups, which `stats` reports.
     fn update_waiter_count(&mut self) {
         let is_waiting = self.router.is_multi_group_waiter();
         if std::mem::replace(&mut self.is_multi_group_waiter, is_waiting) != is_waiting {
@@ -332,7 +343,8 @@ impl Drop for RouterTask {
     }
 }
 
-/// Lets clients connect again that know only this group: whoever holds no job at once.
+/// Disconnects the clients that have no router, so that they reconnect and get one. A client with a reservation gets up
+/// to [`RECONNECT_GRACE`] to finish it.
 pub(crate) async fn close_unrouted_clients(data_plane: DataPlane) {
     let start = crate::now();
     loop {

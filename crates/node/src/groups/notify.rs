@@ -1,6 +1,13 @@
-//! Who waits in several groups stands in no line. He is notified when there is a job that nobody else was
-//! notified of a moment ago, and takes it like anybody else. Nothing of it is replicated: whoever was
-//! notified in vain, or not at all, looks again.
+//! Notifies reserves that span several groups when this group has a job for them.
+//!
+//! Such a reserve cannot block in the state machines, because several groups could then assign it a job at once. Its
+//! router subscribes here instead. When it is notified, it competes for the job with an ordinary reserve. Each ready
+//! job is announced to one subscriber at a time, in order of subscription. If the job is still ready after
+//! [`RENOTIFY_DELAY`], the next subscriber is notified.
+//!
+//! Subscriptions are not replicated. A lost or useless notification is harmless, because routers poll again.
+//!
+//! Lock order: state machine, then subscribers. See design 17.4 and ADR 0013.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -15,10 +22,10 @@ use trellis_types::{JobId, SessionId, Timestamp, TubeName};
 
 use crate::data_plane::{NodeContext, RunningParts};
 
-/// So long a job is left to who was notified of it.
+/// How long a notified subscriber has to reserve a job before the next one is notified of it.
 const RENOTIFY_DELAY: Duration = Duration::from_millis(20);
 
-/// How exactly somebody is warned that a hold ends.
+/// How often the subscribers' reservations are checked for `DEADLINE_SOON` while no entries are applied.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
@@ -30,7 +37,7 @@ pub(crate) struct Notifier {
 #[derive(Default)]
 struct Subscribers {
     last_number: u64,
-    /// In the order in which they came.
+    /// The numbers increase, so this is in order of subscription.
     by_number: BTreeMap<u64, Subscriber>,
 }
 
@@ -40,7 +47,7 @@ struct Subscriber {
     sender: oneshot::Sender<()>,
 }
 
-/// Takes a waiter away who does not wait any more.
+/// Removes a subscription when its future completes or is dropped.
 struct SubscriptionGuard<'a>(&'a Notifier, u64);
 
 impl Drop for SubscriptionGuard<'_> {
@@ -50,7 +57,7 @@ impl Drop for SubscriptionGuard<'_> {
 }
 
 impl Notifier {
-    /// Returns when these tubes may have a job for a session, or a hold of it ends soon.
+    /// Waits until one of `tubes` may have a job for the session, or one of its reservations is about to expire.
     pub(super) async fn wait(&self, session: SessionId, tubes: Vec<TubeName>) {
         let (sender, receiver) = oneshot::channel();
         let number = {
@@ -67,11 +74,11 @@ impl Notifier {
         };
         let _guard = SubscriptionGuard(self, number);
         self.wakeup.notify_one();
-        // An error is an end as well: whoever waits looks then.
+        // An error also ends the wait. The caller reads the state machine in either case.
         let _ = receiver.await;
     }
 
-    /// How many wait for this tube.
+    /// Returns the number of subscribers that wait for `tube`.
     pub(crate) fn subscriber_count(&self, tube: &TubeName) -> u64 {
         let subscribers = self.subscribers.lock();
         let matching = subscribers
@@ -85,7 +92,8 @@ impl Notifier {
         self.subscribers.lock().by_number.is_empty()
     }
 
-    /// Notifies whoever there is something for. `left` are jobs that somebody was notified of.
+    /// Notifies and removes the subscribers that have a ready job or an expiring reservation. `notified_jobs` holds the
+    /// jobs that were announced recently, each with the time from which it may be announced again.
     fn notify_subscribers(
         &self,
         machine: &Machine,
@@ -125,14 +133,14 @@ impl Notifier {
         }
         for number in to_notify {
             if let Some(subscriber) = subscribers.by_number.remove(&number) {
-                // Gone this moment, perhaps: then the job is left to the next one soon.
+                // The subscriber may just have left. The job is then announced to the next one after `RENOTIFY_DELAY`.
                 let _ = subscriber.sender.send(());
             }
         }
     }
 }
 
-/// Notifies, for as long as the process lives. Rests while nobody waits.
+/// Checks the subscribers whenever entries are applied, and periodically. Sleeps while there are no subscribers.
 pub(crate) async fn run_notifier(context: Arc<NodeContext>, running: RunningParts) {
     let mut applied = running.consensus.applied();
     let mut notified_jobs = HashMap::new();

@@ -1,5 +1,5 @@
-//! Detects faults of other groups' nodes, through which workers may reach this group's queues
-//! (docs/adr/0015).
+//! Detects faults of other groups' nodes. Workers may reach this group's queues through those nodes, so such a fault
+//! must not count against their messages (ADR 0015).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,13 +18,15 @@ use crate::{
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// A node that takes longer counts as unreachable.
+/// A node that takes longer to respond counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(750);
 
-/// The waiting pulls of an unreachable node still get messages until HTTP/2 keep-alives close its connections.
+/// How long the loss of a node counts as a fault. Its blocked pulls still get messages until HTTP/2 keep-alives close
+/// its connections.
 const OUTAGE_FAULT_MS: u64 = 6_000;
 
-/// Probes while this node leads, and reports each round to the leader's task. Never returns.
+/// Probes all nodes of the other groups and reports each round to the leader task. It probes only while this node
+/// leads, and from feature level 3.
 pub(crate) async fn probe_other_groups(context: Arc<ClusterContext>, data_plane: DataPlane) {
     let mut tables = data_plane.0.sharding.subscribe();
     if tables.wait_for(Option::is_some).await.is_err() {
@@ -49,7 +51,7 @@ pub(crate) async fn probe_other_groups(context: Arc<ClusterContext>, data_plane:
             .flat_map(|group| &group.addresses)
             .map(async |address| (address.clone(), probe(&context, &table, address).await));
         let faults = history.observe(join_all(probes.collect::<Vec<_>>()).await, timestamp);
-        // If the term is over, the next leader records a fault anyway.
+        // If the term has ended, the next leader records a fault anyway.
         let _ = leader
             .events
             .send(LeaderEvent::Probed {
@@ -60,12 +62,14 @@ pub(crate) async fn probe_other_groups(context: Arc<ClusterContext>, data_plane:
     }
 }
 
-/// Compares each round of probes with the previous one. A node that stays down is no fault, because it has no workers.
-/// Neither is a whole group.
+/// Compares each round of probes with the previous one. It is a fault when a node starts or stops serving, or reports
+/// an incident. A node or group that stays down is not a fault, because it has no workers.
 #[derive(Default)]
 struct ProbeHistory {
-    /// The nodes that serve clients, by address, each with its origin.
+    /// The nodes that serve clients, by address. Each has its node ID and epoch, and the incident counts of its
+    /// previous reply.
     serving: BTreeMap<String, ((u64, u64), IncidentCursor)>,
+    /// Every round before this time reports a fault, because a node has recently stopped serving.
     fault_until: Timestamp,
 }
 
@@ -111,7 +115,8 @@ async fn probe(
     let reply = timeout(PROBE_TIMEOUT, client.probe(pb::ProbeRequest {})).await;
     match reply.ok()? {
         Ok(reply) => Some(reply.into_inner()),
-        // A node of feature level 2 is alive, but cannot identify its process.
+        // A node that supports only feature level 2 has no `Probe` call. It is alive, but cannot identify its
+        // incarnation.
         Err(status) if status.code() == tonic::Code::Unimplemented => Some(pb::ProbeReply {
             node: u64::MAX,
             ..pb::ProbeReply::default()
@@ -137,7 +142,7 @@ mod tests {
         };
         assert!(is_fault(0, Some(7)) && !is_fault(1, Some(7)));
         assert!(is_fault(2, None) && is_fault(7, None));
-        // It restarts again and again, but finds no majority.
+        // The node keeps restarting but finds no majority, so it never serves clients.
         assert!((8..20).all(|second| !is_fault(second, (second % 2 == 0).then_some(0))));
         assert!(is_fault(20, Some(7)) && !is_fault(21, Some(7)));
     }

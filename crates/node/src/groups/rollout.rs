@@ -1,6 +1,14 @@
-//! How the routing table comes to all groups, and how a rule takes effect: first nobody takes new jobs of its
-//! tubes; when every group knows that, and none has any, the new owner does. Each step follows from the
-//! table, so whoever leads group 0 next goes on from there.
+//! Distributes the routing table from group 0 to the other groups, and completes placements.
+//!
+//! A tube must not have jobs in two groups, but the groups do not receive a new table at the same moment. Placing a
+//! tube therefore takes two versions of the table:
+//!
+//! 1. The first marks the rule as pending. A group that has this version accepts no new jobs for the rule's tubes.
+//! 2. If every group has applied it, and no tube that would move has jobs or is a managed queue, the second version
+//!    names the new owner. Otherwise it restores the previous rule.
+//!
+//! The next step follows from the table alone, so a new leader of group 0 continues an interrupted placement. See
+//! design 17.2 and ADR 0013.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -18,19 +26,21 @@ use super::admin::{
 };
 use crate::membership::{AdminError, ClusterContext, HOPS_MAX, admin};
 
-/// How long a group may take to answer; clients who put into a tube that is being placed wait for it.
+/// How long a group may take to respond. It is short because puts to a tube that is being placed wait for it.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a new cluster may take to begin; less than [`ADOPT_MAX`].
+/// How long to wait for a newly bootstrapped cluster to set its feature level. This must be less than
+/// [`ADOPT_TIMEOUT`].
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often group 0 looks whether others have the table.
+/// How often the leader of group 0 checks whether the other groups have the current table.
 const ROLLOUT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often it asks those that have it: their addresses may have changed.
+/// How often it contacts the groups that already have the table, to learn of changes to their addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Hands a table to the cluster behind an address, or only looks what it is.
+/// Sends `table` to the cluster at `address`, as group `number`, and returns that cluster's status. Without a table, it
+/// only queries the status.
 pub(super) async fn adopt(
     context: &ClusterContext,
     address: &str,
@@ -62,7 +72,7 @@ pub(super) async fn adopt(
     }
 }
 
-/// The same with whichever node of a group answers first.
+/// Calls [`adopt`] on all nodes of a group concurrently, and returns the first success or permanent error.
 pub(super) async fn adopt_in_group(
     context: &ClusterContext,
     group: &GroupEntry,
@@ -76,7 +86,7 @@ pub(super) async fn adopt_in_group(
     while let Some(reply) = responses.next().await {
         match reply {
             Err(error) if error.retryable => last_error = error,
-            // The group itself has spoken.
+            // The group has rejected the request, so its other nodes would do the same.
             Err(error) => {
                 return Err(permanent(format!("group {}: {error}", group.number)));
             }
@@ -89,7 +99,8 @@ pub(super) async fn adopt_in_group(
     )))
 }
 
-/// Takes a table in that group 0 hands out, and says how this group is.
+/// Serves the `Adopt` call: installs the table, if there is one, and returns this group's status. A follower forwards
+/// the call to its leader.
 pub(super) async fn serve_adopt(
     context: &Arc<ClusterContext>,
     request: pb::AdoptRequest,
@@ -148,7 +159,7 @@ fn job_count(machine: &Machine) -> u64 {
     server.ready + server.reserved + server.delayed + server.buried
 }
 
-/// A cluster that has just been formed gets its feature level in a moment.
+/// Waits until the cluster has a feature level. A cluster that has just been bootstrapped sets it shortly afterwards.
 pub(super) async fn wait_for_feature_level(context: &ClusterContext) -> Result<(), AdminError> {
     let mut level = context.applied_info.watch_level();
     let result = timeout(FEATURE_LEVEL_TIMEOUT, level.wait_for(|level| *level > 0)).await;
@@ -158,6 +169,8 @@ pub(super) async fn wait_for_feature_level(context: &ClusterContext) -> Result<(
     }
 }
 
+/// Proposes `table` unless this group already has that version or a newer one. A cluster that joins as a new group also
+/// records its `number`.
 async fn install_table(
     context: &ClusterContext,
     number: GroupId,
@@ -197,7 +210,8 @@ async fn install_table(
         .map_err(retryable)
 }
 
-/// Brings rules into force that not all groups know of, or takes them back. Only one at a time.
+/// Commits the pending rules if all groups agree. Otherwise rolls them back and returns the reason. The caller must
+/// hold `change_lock`.
 pub(super) async fn finish_placement(context: &ClusterContext) -> Result<(), AdminError> {
     let local = with_machine(context, |machine| {
         (machine.routing().cloned(), machine.first_misplaced_tube())
@@ -241,7 +255,8 @@ pub(super) async fn finish_placement(context: &ClusterContext) -> Result<(), Adm
         false => rules.filter_map(roll_back_rule).collect(),
     };
     let table = commit_table(context, &table, table.groups.clone(), rules).await?;
-    // So that whoever has asked finds it in force everywhere; who does not answer now hears of it later.
+    // Distribute the result now, so that the operator finds it in effect when the command returns. A group that does
+    // not respond receives it later from `run_rollout`.
     join_all(
         groups
             .iter()
@@ -254,13 +269,13 @@ pub(super) async fn finish_placement(context: &ClusterContext) -> Result<(), Adm
     }
 }
 
-/// A rule that every group knows of, unless it was to be taken back.
+/// Makes a pending rule effective. Returns `None` if the pending change was its removal.
 fn commit_rule(rule: RoutingRule) -> Option<RoutingRule> {
     let rule = RoutingRule { from: None, ..rule };
     (!rule.to.is_empty()).then_some(rule)
 }
 
-/// A rule as it was before somebody wanted to change it, if there was one.
+/// Restores a rule to its state before the pending change. Returns `None` if it did not exist then.
 fn roll_back_rule(rule: RoutingRule) -> Option<RoutingRule> {
     match rule.from {
         None => Some(rule),
@@ -292,6 +307,7 @@ fn misplaced_tube_error(tube: &MisplacedTube, group: GroupId) -> AdminError {
     })
 }
 
+/// Returns the groups other than group 0 that have not been removed.
 fn other_groups(table: &RoutingTable) -> Vec<GroupEntry> {
     let groups = table.groups.iter();
     let in_service =
@@ -299,8 +315,8 @@ fn other_groups(table: &RoutingTable) -> Vec<GroupEntry> {
     in_service.cloned().collect()
 }
 
-/// Sees to it that all groups have the newest table, and the table their addresses. Does nothing where there
-/// is one group, and on any but the leader of group 0.
+/// Keeps the other groups' routing tables, and the addresses in the table, up to date. It also finishes interrupted
+/// placements. Only the leader of group 0 in a sharded cluster does this work.
 pub(crate) async fn run_rollout(context: Arc<ClusterContext>) {
     let mut last_replies: HashMap<GroupId, (u64, Instant)> = HashMap::new();
     loop {
@@ -327,7 +343,7 @@ pub(crate) async fn run_rollout(context: Arc<ClusterContext>) {
     }
 }
 
-/// What this node hands out if it leads group 0.
+/// Returns the routing table if this node belongs to group 0.
 fn group_0_table(context: &ClusterContext) -> Option<RoutingTable> {
     let table = with_machine(context, |machine| match machine.group() {
         GroupId(0) => machine.routing().cloned(),
@@ -336,6 +352,8 @@ fn group_0_table(context: &ClusterContext) -> Option<RoutingTable> {
     table.flatten()
 }
 
+/// Sends the table to the groups that lack it or are due for a refresh, and commits a new version if addresses have
+/// changed. `last_replies` holds the version that each group last reported, and when.
 async fn sync_groups(
     context: &ClusterContext,
     table: &RoutingTable,
@@ -370,7 +388,8 @@ async fn sync_groups(
     if let Some(group_0) = groups.iter_mut().find(|entry| entry.number == GroupId(0)) {
         *group_0 = local_group_entry(context, GroupId(0))?;
     }
-    // Others are ahead of a group 0 that was restored from a backup: its word counts all the same.
+    // After group 0 was restored from a backup, other groups may have a higher version. Its table must still prevail,
+    // so it is committed with a version above theirs.
     if groups != table.groups || newest > table.version {
         let rules = table.rules().cloned().collect();
         let newest = RoutingTable::new(newest, Vec::new(), []);

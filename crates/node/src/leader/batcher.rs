@@ -1,3 +1,9 @@
+//! Combines the batches of all nodes into log entries, without decoding them.
+//!
+//! The batches of an incarnation are accepted only from its current stream and in sequence. Any irregularity resets the
+//! stream and drops its queued batches. That is safe, because the next stream resends every unapplied batch and the
+//! state machine skips those that it has already applied. See design 5.
+
 #[cfg(feature = "model")]
 pub(crate) mod model;
 
@@ -8,15 +14,12 @@ use rustc_hash::FxHashMap;
 use trellis_rpc::pb::forward_end::Reason;
 use trellis_types::{IncarnationId, limits};
 
-/// Merges the waiting batches of all origins, unparsed, into entries.
-///
-/// It takes an origin's batches only in sequence on one stream; any doubt ends the stream, and the
-/// next one starts by sending everything again. Source: design 5.
+/// Queues batches and decides when they are proposed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProposalBatcher {
     cursors: FxHashMap<IncarnationId, StreamCursor>,
     queue: VecDeque<QueuedBatch>,
-    /// Each entry that is proposed and neither applied nor failed, the oldest first.
+    /// The sizes of the entries that were proposed and have not completed, oldest first.
     in_flight: VecDeque<EntrySize>,
 }
 
@@ -27,7 +30,7 @@ struct QueuedBatch {
     commands: usize,
 }
 
-/// What one or several entries carry.
+/// The size of one entry, or the total of several.
 #[derive(Clone, Copy, Debug, Default)]
 struct EntrySize {
     bytes: usize,
@@ -46,12 +49,12 @@ impl EntrySize {
 #[derive(Clone, Debug)]
 struct StreamCursor {
     stream: u64,
-    /// What must come next; the first batch of a stream may have any seq.
+    /// The sequence number that must arrive next. The first batch of a stream may have any number.
     next_seq: Option<u64>,
     queued: usize,
 }
 
-/// One entry to be proposed.
+/// The batches of one entry, and the incarnations that sent them.
 #[derive(Debug, PartialEq)]
 pub(crate) struct DraftEntry {
     pub(crate) batches: Vec<Bytes>,
@@ -59,7 +62,7 @@ pub(crate) struct DraftEntry {
 }
 
 impl ProposalBatcher {
-    /// A new stream of an origin; the one before, if any, is over.
+    /// Makes `stream` the incarnation's current stream, and returns the stream that it replaces.
     pub(crate) fn open(&mut self, incarnation: IncarnationId, stream: u64) -> Option<u64> {
         let previous = self.close(incarnation);
         self.cursors.insert(
@@ -73,7 +76,7 @@ impl ProposalBatcher {
         previous
     }
 
-    /// The stream of an origin is over; what it had queued will come again. Returns the stream.
+    /// Removes the incarnation's stream and returns its ID. Its queued batches are dropped; the node will resend them.
     pub(crate) fn close(&mut self, incarnation: IncarnationId) -> Option<u64> {
         let cursor = self.cursors.remove(&incarnation)?;
         if cursor.queued > 0 {
@@ -83,11 +86,8 @@ impl ProposalBatcher {
         Some(cursor.stream)
     }
 
-    /// A batch of an origin, of so many commands.
-    ///
-    /// # Errors
-    ///
-    /// Why its stream has to end.
+    /// Queues a batch that contains `commands` commands. An error is the reason for which the caller must close the
+    /// stream.
     pub(crate) fn accept(
         &mut self,
         incarnation: IncarnationId,
@@ -116,7 +116,7 @@ impl ProposalBatcher {
         Ok(())
     }
 
-    /// The last seq taken on the stream of an origin; 0 if none was.
+    /// Returns the last sequence number accepted on the incarnation's stream, or 0 if there is none.
     pub(crate) fn last_accepted_seq(&self, incarnation: IncarnationId) -> u64 {
         self.cursors
             .get(&incarnation)
@@ -124,19 +124,18 @@ impl ProposalBatcher {
             .map_or(0, |next_seq| next_seq - 1)
     }
 
-    /// Whether an entry is proposed and neither applied nor failed.
     pub(crate) fn has_entries_in_flight(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// What waits, as one entry, if another may be in flight.
+    /// Removes the next entry from the queue, if one should be proposed now.
     ///
-    /// A round through the log costs the same whatever rides in it, so what is small beside all
-    /// that is in flight waits for company: the entries of many clients become two large ones that
-    /// take turns, and few clients never wait for one another.
+    /// A commit costs about the same whatever the entry's size, so queued batches wait while they have fewer commands
+    /// than the entries in flight. With many clients this settles into two large entries that alternate; an idle leader
+    /// proposes at once.
     pub(crate) fn next_entry(&mut self) -> Option<DraftEntry> {
         let in_flight = total(self.in_flight.iter().copied());
-        // Looked at only where it decides: this is asked with every event.
+        // A closure, because this function runs after every event and rarely needs the sum.
         let is_small = || {
             let queued_size = total(self.queue.iter().map(|queued| EntrySize {
                 bytes: queued.batch.len(),
@@ -145,8 +144,8 @@ impl ProposalBatcher {
             queued_size.commands < in_flight.commands
                 && queued_size.bytes < limits::LARGE_ENTRY_BYTES_MIN
         };
-        // One huge entry after the other: many at once would keep followers so busy that they
-        // hear no heartbeat.
+        // The byte limit sends huge entries one at a time. Several at once would keep followers too busy to process
+        // heartbeats.
         let full = self.in_flight.len() >= limits::ENTRIES_IN_FLIGHT_MAX
             || in_flight.bytes >= limits::ENTRIES_IN_FLIGHT_BYTES_MAX;
         if self.queue.is_empty() || full || (!self.in_flight.is_empty() && is_small()) {
@@ -173,9 +172,9 @@ impl ProposalBatcher {
         Some(entry)
     }
 
-    /// An entry is applied or has failed.
+    /// Records that an entry was applied or has failed.
     pub(crate) fn on_entry_completed(&mut self) {
-        // Whichever it is: they end in the order of the log, but for those that failed.
+        // Entries complete in log order unless they fail, so the oldest is a good enough match.
         self.in_flight.pop_front();
     }
 }

@@ -1,5 +1,7 @@
-//! Decides when the leader records a cluster fault, and up to which time it can confirm that it has recorded
-//! all of them (docs/adr/0015). All times are cluster time.
+//! Decides when the leader records a cluster fault, and up to which time it can confirm that it has recorded all of
+//! them. A delivery that fails during a fault does not count against its message (ADR 0015).
+//!
+//! All times are cluster time.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,15 +11,16 @@ use crate::incidents::{Faults, IncidentCursor, IncidentReport};
 
 /// A commit that takes longer than this many milliseconds is a fault.
 const COMMIT_STALL_MS: u64 = 750;
-/// So is a node that has not been seen up to date for this long. Several pings fit into it.
+/// The leader records a fault if a node has not caught up with a ping for this many milliseconds. This spans several
+/// pings.
 const NODE_STALL_MS: u64 = 1_000;
 
-/// What one leader has observed in its term.
+/// The faults and node progress that the leader has observed in its term.
 #[derive(Debug)]
 pub(super) struct FaultDetector {
     /// The faults that have not been proposed yet.
     pending: Faults,
-    /// The open origins that are not suspended.
+    /// The open incarnations that are not suspended.
     nodes: BTreeMap<IncarnationId, NodeProgress>,
     /// The times of proposals whose outcome is not known yet, oldest first.
     proposals: VecDeque<Timestamp>,
@@ -27,15 +30,15 @@ pub(super) struct FaultDetector {
 
 #[derive(Debug, Default)]
 struct NodeProgress {
-    /// When the newest answered ping was sent.
+    /// When the latest ping that the node answered was sent.
     last_answered_ping: Timestamp,
-    /// The commit index that the node has to apply next, and since when.
+    /// The commit index that the node must apply next, and the time of the ping that set it.
     target: (u64, Timestamp),
     incidents: IncidentCursor,
 }
 
 impl FaultDetector {
-    /// A change of leader is itself a fault; so every restart and restore is one, too.
+    /// Starts with a pending fault, because a change of leader is one. This also covers every restart and restore.
     pub(super) fn new() -> Self {
         Self {
             pending: Faults {
@@ -52,7 +55,6 @@ impl FaultDetector {
         self.pending.cluster = true;
     }
 
-    /// The faults to propose.
     pub(super) fn take_pending(&mut self) -> Faults {
         std::mem::take(&mut self.pending)
     }
@@ -61,13 +63,14 @@ impl FaultDetector {
         self.proposals.push_back(at);
     }
 
-    /// The oldest proposal was applied, or has failed.
+    /// Records that a proposal was applied or has failed. Proposals complete in order unless they fail, so it is taken
+    /// to be the oldest.
     pub(super) fn on_proposal_completed(&mut self, succeeded: bool, now: Timestamp) {
         let took = self.proposals.pop_front().map_or(0, |at| now.ms_since(at));
         self.pending.cluster |= !succeeded || took > COMMIT_STALL_MS;
     }
 
-    /// A node answered the ping that was sent at this commit index and time.
+    /// Records a node's reply to a ping. `ping` holds the commit index and the time at which it was sent.
     pub(super) fn on_pong(
         &mut self,
         incarnation: IncarnationId,
@@ -90,7 +93,7 @@ impl FaultDetector {
         self.pending.add(faults);
     }
 
-    /// Watches exactly these origins from now on, and looks for stalls.
+    /// Sets the incarnations to monitor, then checks for stalls.
     pub(super) fn track(&mut self, active: &[IncarnationId], now: Timestamp) {
         self.nodes
             .retain(|incarnation, _| active.contains(incarnation));
@@ -103,7 +106,6 @@ impl FaultDetector {
         self.check_stalls(now);
     }
 
-    /// Looks for stalls.
     fn check_stalls(&mut self, now: Timestamp) {
         self.pending.cluster |= self
             .proposals
@@ -136,7 +138,7 @@ mod tests {
         }
     }
 
-    /// One node that was up to date at 100 ms.
+    /// Returns a detector with one node that was up to date at 100 ms.
     fn healthy() -> (FaultDetector, IncarnationId) {
         let (mut detector, node) = (FaultDetector::new(), IncarnationId::default());
         assert!(detector.take_pending().cluster, "a new leader");

@@ -1,3 +1,5 @@
+//! The interface through which forward streams and other tasks reach the leader task.
+
 use std::{sync::Arc, time::Instant};
 
 use crate::incidents::{Faults, IncidentReport};
@@ -10,12 +12,12 @@ use trellis_types::{IncarnationId, Timestamp};
 
 use crate::clock::LeaderClock;
 
-/// Events of streams that wait for the leader.
+/// The capacity of the leader task's event channel.
 pub(crate) const EVENTS_MAX: usize = 1_024;
-/// Pings that wait in a stream: one that does not take them is a doubt.
+/// The capacity of a stream's outgoing channel. The leader resets a stream whose channel is full.
 pub(crate) const DOWNSTREAM_MESSAGES_MAX: usize = 64;
 
-/// The way to this node's leading task, while it leads.
+/// A handle to the leader task of one term.
 #[derive(Clone)]
 pub(crate) struct LeaderHandle {
     pub(crate) term: u64,
@@ -23,15 +25,15 @@ pub(crate) struct LeaderHandle {
     pub(super) state: Arc<LeaderState>,
 }
 
-/// What others may look at without asking the task.
+/// The state that other tasks read without sending an event.
 pub(super) struct LeaderState {
     pub(super) clock: LeaderClock,
-    /// No majority acknowledges this leader: it answers neither pings nor reads.
+    /// No majority has acknowledged this leader within the election timeout, so it serves no streams or reads.
     pub(super) quorum_lost: Mutex<bool>,
+    /// The incarnations that were live at the latest check.
     pub(super) live: Mutex<Vec<IncarnationId>>,
 }
 
-/// What streams, and this node's other tasks, tell the leading task.
 pub(crate) enum LeaderEvent {
     Open {
         stream: u64,
@@ -59,6 +61,7 @@ pub(crate) enum LeaderEvent {
     Closed {
         stream: u64,
     },
+    /// Proposes `commands` in one entry. `done` receives the entry's index once it is applied.
     Propose {
         commands: Vec<LeaderCommand>,
         done: oneshot::Sender<Result<u64, String>>,
@@ -66,7 +69,7 @@ pub(crate) enum LeaderEvent {
 }
 
 impl LeaderHandle {
-    /// The leader's clock; `None` while no majority acknowledges it.
+    /// Returns the cluster time, or `None` while the leader has no quorum.
     pub(crate) fn clock(&self, now: Instant) -> Option<Timestamp> {
         (!*self.state.quorum_lost.lock()).then(|| self.state.clock.now(now))
     }

@@ -1,3 +1,25 @@
+//! Delivery leases, which let the leader reassign the jobs of a failed node without using up an attempt.
+//!
+//! Until the leader notices that a node has failed, the state machine keeps reserving jobs for that node's blocked
+//! workers. Releasing those jobs early is safe only if no client received them, and the leader cannot ask the failed
+//! node.
+//!
+//! A node therefore reports a reservation to its client only if the entry that made it has a timestamp within the
+//! node's lease. It withholds a later one until the lease covers it. A new forward stream, or a valid reply to a ping,
+//! extends the lease to [`DELIVERY_LEASE`] after that time, and the next ping carries the new expiry. When the leader
+//! suspends a node, it *revokes* the lease: it stops extending it and, from feature level 2, the same entry makes the
+//! jobs that were reserved after the expiry ready again.
+//!
+//! This is not the *node lease*, the much longer time after which an unreachable node's sessions end.
+//!
+//! Invariants:
+//! - An expiry never decreases within a term.
+//! - A revoked lease is not extended until a resume has been applied that was proposed after the latest revocation. The
+//!   node must apply that entry before it uses the extended lease, so it never reports a revoked reservation.
+//! - Only cluster timestamps are compared. A node's own clock plays no part, so a frozen node is safe too.
+//!
+//! The node's side is in `session/delivery_lease.rs`. See design 7.9 and ADR 0008.
+
 #[cfg(feature = "model")]
 pub(crate) mod model;
 
@@ -8,20 +30,17 @@ use trellis_types::{
     seeded::{Bug, planted},
 };
 
-/// How long an origin that was heard may go on telling its clients of what they are given: longer than
-/// two pings are apart, and half of the silence after which it is suspended.
+/// How far a reply to a ping extends the lease. It spans several ping intervals, and is half the time after which an
+/// unresponsive node is suspended.
 pub(crate) const DELIVERY_LEASE: Duration = Duration::from_millis(750);
 
-/// The delivery leases that a leader has given in its term.
-///
-/// A node tells its clients only of jobs that were reserved within its lease. So what it was given after
-/// that can be taken back when it is suspended, and nobody has two jobs or one job twice. Everything here
-/// is cluster time, as entries bear it: no clock of the node is asked. Source: docs/adr/0008.
+/// The delivery leases that the leader has granted in its term.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct DeliveryLeases {
-    /// What stood in the log before this term may be told of, whoever it went to.
+    /// The last timestamp in the log when the term began. Every lease covers at least this, because an earlier leader
+    /// may have allowed those reservations to be reported.
     term_start: Timestamp,
-    /// Everything up to here was applied when the term began.
+    /// The applied index when the term began. It includes all revocations of earlier terms.
     term_start_index: u64,
     leases: BTreeMap<IncarnationId, Lease>,
 }
@@ -29,16 +48,16 @@ pub(crate) struct DeliveryLeases {
 #[derive(Clone, Debug, Hash)]
 struct Lease {
     expiry: Timestamp,
+    /// The node may use the lease once it has applied this index, and thus all earlier revocations.
     min_applied_index: u64,
-    /// What was given after it is being taken back: it is not extended before a resume behind that is
-    /// applied.
+    /// Reservations after `expiry` are being revoked, so the lease must not be extended.
     revoked: bool,
-    /// Counts withdrawals, so that a resume before the last one is told from one behind it.
+    /// Counts revocations, to recognize a resume that was proposed before the latest one.
     revocations: u64,
 }
 
 impl DeliveryLeases {
-    /// The log ends at `began` and is applied up to `behind`.
+    /// Starts a term whose log ends at the timestamp `term_start` and is applied up to `term_start_index`.
     pub(crate) fn new(term_start: Timestamp, term_start_index: u64) -> Self {
         Self {
             term_start,
@@ -56,7 +75,7 @@ impl DeliveryLeases {
         })
     }
 
-    /// The origin has answered what was sent at `at`.
+    /// Extends the lease, unless it is revoked, because the node replied to the ping stamped `ping_time`.
     pub(crate) fn renew(&mut self, incarnation: IncarnationId, ping_time: Timestamp) {
         let lease = self.get_or_insert(incarnation);
         if !lease.revoked || planted(Bug::LeaseOutlivesItsEnd) {
@@ -66,14 +85,14 @@ impl DeliveryLeases {
         }
     }
 
-    /// What the origin may be told: until when, and behind which entry that counts.
+    /// Returns the values for the next ping: the lease's expiry, and the index that the node must apply before using
+    /// it.
     pub(crate) fn current(&mut self, incarnation: IncarnationId) -> (Timestamp, u64) {
         let lease = self.get_or_insert(incarnation);
         (lease.expiry, lease.min_applied_index)
     }
 
-    /// The origin is not heard: its lease ends where it is. Nobody was told of what it was given after
-    /// the moment that this returns.
+    /// Stops extending the lease and returns its expiry. No client has received a reservation made after that time.
     pub(crate) fn revoke(&mut self, incarnation: IncarnationId) -> Timestamp {
         let lease = self.get_or_insert(incarnation);
         lease.revoked = true;
@@ -81,21 +100,22 @@ impl DeliveryLeases {
         lease.expiry
     }
 
-    /// Whether the lease ended and no resume has been applied since.
     pub(crate) fn is_revoked(&self, incarnation: IncarnationId) -> bool {
         self.leases
             .get(&incarnation)
             .is_some_and(|lease| lease.revoked)
     }
 
-    /// What [`Self::resumed`] is to be called with, of a resume that is proposed now.
+    /// The counter to pass to [`Self::on_resume_applied`] for a resume that is proposed now.
     pub(crate) fn revocations(&self, incarnation: IncarnationId) -> u64 {
         self.leases
             .get(&incarnation)
             .map_or(0, |lease| lease.revocations)
     }
 
-    /// A resume of the origin is applied at `index`. It was proposed after so many withdrawals.
+    /// Makes the lease renewable again, now that a resume has been applied at `index`.
+    ///
+    /// `revocations` is the value that the lease's counter had when the resume was proposed.
     pub(crate) fn on_resume_applied(
         &mut self,
         incarnation: IncarnationId,
@@ -103,13 +123,15 @@ impl DeliveryLeases {
         index: u64,
     ) {
         let lease = self.get_or_insert(incarnation);
+        // A higher counter means that the leader revoked the lease again while the resume was in flight. Renewing it
+        // would let the node report reservations that a later entry revokes.
         if lease.revocations == revocations {
             lease.revoked = false;
             lease.min_applied_index = lease.min_applied_index.max(index);
         }
     }
 
-    /// Forgets origins for which `keep` is false: they are over.
+    /// Drops the leases of the incarnations for which `keep` returns false.
     pub(crate) fn retain(&mut self, keep: impl Fn(IncarnationId) -> bool) {
         self.leases.retain(|incarnation, _| keep(*incarnation));
     }
@@ -136,7 +158,8 @@ mod tests {
         assert_eq!(leases.current(INCARNATION).0, Timestamp(6_000 + LEASE_MS));
     }
 
-    /// What comes back between the decision and its entry must not be told what is about to be taken.
+    /// A node that responds between the decision to suspend it and that entry must not report the reservations that are
+    /// about to be revoked.
     #[test]
     fn a_revoked_lease_is_not_renewed_until_a_later_resume_is_applied() {
         let mut leases = DeliveryLeases::new(Timestamp(0), 0);

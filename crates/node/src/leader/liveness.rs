@@ -1,3 +1,13 @@
+//! Decides which incarnations are live, from their replies to the leader's pings.
+//!
+//! The *age* of an incarnation is the time since the leader sent the latest ping that it answered. A reply is valid
+//! only if the node's applied index has advanced or has reached the commit index of that ping, so a node whose `apply`
+//! is stuck ages like an unreachable one.
+//!
+//! Above [`LIVE_AGE_MAX`] the incarnation is *suspended*: its blocked reserves get no jobs until it is resumed. Above
+//! the node lease it is *expired*, which ends its sessions. A leader that is new, was paused or has regained its quorum
+//! resets all ages to zero, because it cannot attribute the missing replies to the nodes. See design 6.3 and 7.4.
+
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -9,18 +19,13 @@ use trellis_types::{
     seeded::{Bug, planted},
 };
 
-/// An origin that has answered within this time is present.
 pub(crate) const LIVE_AGE_MAX: Duration = Duration::from_millis(1_500);
-/// A check that runs so much later than it should says nothing about others.
+/// A check that runs this much later than scheduled means that the leader itself was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
-/// For one origin nothing is proposed more often.
+/// [`LivenessTracker::check`] returns at most one command per incarnation in this time.
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The ages of all open origins, as their leader knows them.
-///
-/// The age of an origin is the time since the leader sent the newest of its pings that the origin
-/// has answered over a living stream, with its applied index moved or level with the commit of that
-/// ping. Source: design 6 and 7.
+/// The ages of all open incarnations.
 #[derive(Debug)]
 pub(crate) struct LivenessTracker {
     incarnations: BTreeMap<IncarnationId, Liveness>,
@@ -29,9 +34,9 @@ pub(crate) struct LivenessTracker {
 
 #[derive(Clone, Copy, Debug)]
 struct Liveness {
-    /// When the newest answered ping was sent, or when ages last started at zero.
+    /// When the latest answered ping was sent, or when the ages were last reset.
     since: Instant,
-    /// Whether it has answered since ages last started at zero: only then is it known to be there.
+    /// Whether the node has replied since the last reset. A low age alone does not prove that it is live.
     answered: bool,
     applied: u64,
     last_proposal: Option<Instant>,
@@ -45,7 +50,7 @@ impl LivenessTracker {
         }
     }
 
-    /// All ages start at zero: nobody can be blamed for what this leader did not see.
+    /// Resets all ages to zero.
     pub(crate) fn reset(&mut self, now: Instant) {
         self.last_check = now;
         for liveness in self.incarnations.values_mut() {
@@ -54,8 +59,8 @@ impl LivenessTracker {
         }
     }
 
-    /// An origin answered the ping that was sent at `sent` when `committed` was. Whether that counts: it
-    /// is open, and its apply moves.
+    /// Records a reply to the ping that was sent at `sent` with the commit index `committed`, and returns whether the
+    /// reply is valid.
     pub(crate) fn on_pong(
         &mut self,
         incarnation: IncarnationId,
@@ -63,7 +68,7 @@ impl LivenessTracker {
         committed: u64,
         applied: u64,
     ) -> bool {
-        // One that the machine does not know (yet) is not tracked.
+        // An incarnation is tracked only once the state machine has opened it.
         let Some(liveness) = self.incarnations.get_mut(&incarnation) else {
             return false;
         };
@@ -76,20 +81,19 @@ impl LivenessTracker {
         is_valid
     }
 
-    /// The origin is known to be gone, so only a later answer can resume it.
+    /// Records that the node's process has ended, so that only a later reply can resume the incarnation.
     pub(crate) fn on_process_ended(&mut self, incarnation: IncarnationId) {
         if let Some(liveness) = self.incarnations.get_mut(&incarnation) {
             liveness.answered = false;
         }
     }
 
-    /// How old an origin is; `None` if it is not open.
+    /// Returns `None` if the incarnation is not open.
     pub(crate) fn age(&self, incarnation: IncarnationId, now: Instant) -> Option<Duration> {
         let liveness = self.incarnations.get(&incarnation)?;
         Some(now.saturating_duration_since(liveness.since))
     }
 
-    /// The origins that are known to be there.
     pub(crate) fn live_incarnations(&self, now: Instant) -> Vec<IncarnationId> {
         self.incarnations
             .iter()
@@ -100,9 +104,11 @@ impl LivenessTracker {
             .collect()
     }
 
-    /// Compares what the machine says of its open origins with what is known of them, and proposes
-    /// until they agree. With each comes whether it needs a resume all the same. To be called about every
-    /// `interval`.
+    /// Returns the commands that bring the state machine in line with the ages. The caller runs this every `interval`,
+    /// so a lost proposal is repeated.
+    ///
+    /// Each of `views` has a flag that says whether its delivery lease is revoked. Such an incarnation needs a resume
+    /// even if it is not suspended.
     pub(crate) fn check(
         &mut self,
         now: Instant,
@@ -161,7 +167,7 @@ mod tests {
     const LEASE: Duration = Duration::from_secs(10);
     const STEP: Duration = Duration::from_millis(100);
 
-    /// A leader that looks every 100 ms at one open origin of node 7.
+    /// A leader that checks one open incarnation of node 7 every 100 ms.
     struct Fixture {
         start: Instant,
         now: Instant,
@@ -203,7 +209,7 @@ mod tests {
                 .check(self.now, STEP, LEASE, [(view, self.revoked)])
         }
 
-        /// What is proposed until `ms` after the beginning.
+        /// Advances to `ms` after the start, and returns the commands proposed on the way.
         fn advance_to(&mut self, ms: u64) -> Vec<LeaderCommand> {
             let mut commands = Vec::new();
             while self.now < self.start + Duration::from_millis(ms) {
@@ -250,7 +256,7 @@ mod tests {
     fn age_is_measured_from_when_the_answered_ping_was_sent() {
         let mut fixture = Fixture::new();
         fixture.advance_to(1_000);
-        // It travelled for 900 ms.
+        // The round trip took 900 ms.
         fixture.pong(100, 5, 5);
         assert_eq!(
             fixture.liveness.age(incarnation(), fixture.now),
@@ -281,7 +287,7 @@ mod tests {
         );
     }
 
-    /// Its lease was withdrawn, and the entry that was to suspend it may be lost.
+    /// The lease was revoked, but the entry with the suspension may have been lost.
     #[test]
     fn a_lost_suspension_is_repeated_or_followed_by_a_resume() {
         let mut fixture = Fixture::new();

@@ -1,8 +1,9 @@
+//! Log messages about nodes that become unreachable or recover.
+
 use tracing::{info, warn};
 use trellis_consensus::Membership;
 use trellis_queue::LeaderCommand;
 
-/// Says in the log what a leader does about members that fall silent and come back.
 pub(super) fn log_liveness_changes(commands: &[LeaderCommand], membership: &Membership) {
     for command in commands {
         let (LeaderCommand::SuspendIncarnation(incarnation)

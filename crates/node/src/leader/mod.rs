@@ -1,5 +1,24 @@
-//! What a node does while it leads: takes the batches of all origins, stamps time, ticks, keeps
-//! leases. Everything ends with the term, and with the loss of the majority's acknowledgement.
+//! The leader's side of replication. It runs on the Raft leader, for one term.
+//!
+//! Every node, including the leader itself, opens a *forward stream* to the leader. On it the node sends batches of
+//! client commands, and the leader sends a ping every 200 ms. Each stream belongs to one *incarnation*: one life of a
+//! node, which owns its client sessions and ends when the node restarts or loses contact for too long. The leader
+//!
+//! - combines the batches into log entries and timestamps them with *cluster time*, the replicated clock ([`batcher`]);
+//! - proposes a *tick*, an entry with only a timestamp, when a timer of the state machine is due ([`task`]);
+//! - suspends, resumes and expires incarnations according to their replies to pings ([`liveness`]);
+//! - grants delivery leases, which limit the reservations that a node may report to clients ([`leases`]);
+//! - records cluster faults, so that a delivery that failed because of one does not count against the message
+//!   ([`faults`]).
+//!
+//! Invariants:
+//! - The timestamps of entries never decrease, even across terms.
+//! - None of this state is replicated. A new leader starts from the state machine, and nodes resend their unapplied
+//!   batches.
+//! - A leader that no majority has acknowledged within the election timeout closes its streams and serves no reads.
+//!
+//! One task owns the state. The two mutexes that it shares with other tasks are never held while another lock is taken.
+//! See design 4 to 7.
 
 mod batcher;
 mod faults;

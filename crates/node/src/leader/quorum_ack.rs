@@ -1,7 +1,11 @@
+//! Tracks when a majority last acknowledged the leader, for log messages.
+
 use std::time::{Duration, Instant};
 
-/// When a majority acknowledged a leader last, for the log: consensus tells no age of a leader that
-/// it has deposed, and what counts instead goes back to its election.
+/// The time of the latest acknowledgement by a majority.
+///
+/// Consensus stops reporting this once the leader is deposed, and the fallback is the time of the election. Keeping the
+/// maximum preserves the true value.
 #[derive(Debug)]
 pub(super) struct LastQuorumAck(Instant);
 
@@ -10,14 +14,13 @@ impl LastQuorumAck {
         Self(elected)
     }
 
-    /// At `now` the acknowledgement seemed to be so old.
+    /// Records that the acknowledgement was `age` old at `now`.
     pub(super) fn observe(&mut self, age: Duration, now: Instant) {
         if let Some(acknowledged_at) = now.checked_sub(age) {
             self.0 = self.0.max(acknowledged_at);
         }
     }
 
-    /// How long ago it was, as far as it was seen.
     pub(super) fn age(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.0)
     }
@@ -33,7 +36,7 @@ mod tests {
         let at = |seconds| elected + Duration::from_secs(seconds);
         let mut last_ack = LastQuorumAck::new(elected);
         last_ack.observe(Duration::from_secs(1), at(360));
-        // Stopped for 20 s and deposed meanwhile: all that is told is its time as the leader.
+        // The leader was paused for 20 s and deposed, so the reported age is now the time since its election.
         last_ack.observe(Duration::from_secs(381), at(381));
         assert_eq!(last_ack.age(at(381)), Duration::from_secs(22));
     }

@@ -1,4 +1,4 @@
-//! When this node leads, and for how long.
+//! Starts the leader task when this node wins an election, and ends it with the term.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{clock::ClockStart, data_plane::NodeContext};
 
-/// Leads whenever this node is elected, until the process ends.
+/// Runs the leader task in every term that this node leads. Returns when consensus stops.
 pub(crate) async fn watch_role(context: Arc<NodeContext>, consensus: Consensus) {
     let mut role = consensus.role();
     loop {
@@ -29,7 +29,6 @@ pub(crate) async fn watch_role(context: Arc<NodeContext>, consensus: Consensus) 
     }
 }
 
-/// After a term: nothing more is done in it.
 async fn wait_for_term_end(role: &mut watch::Receiver<Role>, term: u64) {
     while role.borrow_and_update().leader_term() == Some(term) {
         if role.changed().await.is_err() {
@@ -40,7 +39,7 @@ async fn wait_for_term_end(role: &mut watch::Receiver<Role>, term: u64) {
 
 async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) {
     let mut role = consensus.role();
-    // The first entry of the term is applied when a read index is: now all of the log is known.
+    // Applying a read index applies the term's first entry, and with it the whole inherited log.
     loop {
         if role.borrow_and_update().leader_term() != Some(term) {
             return;
@@ -75,7 +74,7 @@ async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) 
             .start_leader_clock(last_timestamp, context.settings.max_downtime, now);
     match start {
         ClockStart::Warm => info!(term, at = clock.now(now).0, "leading"),
-        // The log says no time yet: nothing is set that stood differently.
+        // The log has no timestamp yet, so the clock has not jumped and a warning would be misleading.
         ClockStart::Cold { .. } if last_timestamp == Timestamp::default() => {
             info!(term, "became leader of a new cluster");
         }

@@ -1,3 +1,5 @@
+//! The leader's end of a forward stream. It validates incoming messages and passes them to the leader task.
+
 use std::{
     pin::pin,
     sync::{
@@ -21,12 +23,12 @@ use super::{LeaderEvent, LeaderHandle, handle::DOWNSTREAM_MESSAGES_MAX};
 use crate::data_plane::NodeContext;
 use crate::incidents::IncidentReport;
 
-/// How long, and how often, the task of a leader that has just been elected is looked for.
+/// A newly elected leader starts its task only after applying the log. A stream waits up to one second for that.
 const LEADER_POLLS_MAX: u32 = 200;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Serves one stream of batches and pings from `from`. The same for other nodes and, in-process,
-/// for the leader's own origin.
+/// Serves a forward stream, from another node or in-process from the leader itself. If `from` is given, the stream must
+/// belong to an incarnation of that node.
 pub(crate) fn serve_forward(
     context: Arc<NodeContext>,
     from: Option<NodeId>,
@@ -51,7 +53,8 @@ pub(crate) fn serve_forward(
         .boxed()
 }
 
-/// The way to the leader of that term. One that has only just been elected is waited for.
+/// Returns the leader task of `term`, or `None` if this node does not lead that term or the task does not start in
+/// time.
 async fn wait_for_leader_task(context: &NodeContext, term: u64) -> Option<LeaderHandle> {
     for _ in 0..LEADER_POLLS_MAX {
         let leader = context.leader.lock().clone();
@@ -106,7 +109,7 @@ async fn receive_messages(
     let result = loop {
         let message = tokio::select! {
             message = upstream.next() => message,
-            // The leader has ended the stream.
+            // The receiver of the pings is gone.
             () = downstream.closed() => break Ok(()),
         };
         let event = match message {

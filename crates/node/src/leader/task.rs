@@ -1,3 +1,5 @@
+//! The leader's event loop. It owns the forward streams, proposes entries and ticks, and sends pings.
+
 mod dead_nodes;
 mod health;
 mod incarnations;
@@ -33,28 +35,26 @@ use super::{
 use crate::data_plane::NodeContext;
 use crate::incidents::Faults;
 
-/// How often the leader looks at its own acknowledgement, at ages and flags.
+/// How often the leader checks its quorum, the liveness of nodes and faults.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Pings are sent at every second look.
 const CHECKS_PER_PING: u64 = 2;
-/// Pings of a stream that are remembered until they are answered: a minute of them.
+/// The number of unanswered pings kept per stream, which covers one minute.
 const UNANSWERED_PINGS_MAX: usize = 300;
-/// Consensus takes a proposal within this time, or it is stuck and the proposal a doubt.
+/// If consensus does not accept a proposal within this time, its outcome is treated as unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A Tick that failed is proposed again after this time: openraft refuses at once while no majority
-/// acknowledges the leader, and may notice that sooner than [`LeaderTask::look`] does.
+/// The delay before a failed tick is proposed again. Without a quorum openraft refuses proposals at once, and it may
+/// notice the loss before [`LeaderTask::run_checks`] does.
 const TICK_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// While others work, the leader rests after a Tick that has left something over: so many times as
-/// long as the Tick took, at most so long. A million jobs that fall due at once then share the
-/// nodes with everybody instead of taking them.
+/// If a tick leaves timers due while clients are active, the next tick waits this multiple of its duration, up to
+/// [`TICK_THROTTLE_MAX`]. A million jobs that are due at once then do not starve the clients.
 const TICK_THROTTLE_FACTOR: u32 = 2;
 const TICK_THROTTLE_MAX: Duration = Duration::from_millis(20);
-/// What is late by more than this gets Ticks of its own even if clients' entries, which take some of
-/// it along, never let the leader come to rest.
+/// Client entries also fire due timers, so a busy leader normally proposes no ticks. Timers that are later than this
+/// get ticks anyway.
 const TIMER_LAG_MAX: Duration = Duration::from_millis(250);
 type CompletedProposal = (ProposalKind, Result<u64, String>);
 
-/// What a receipt is for.
+/// The content of a proposal, which determines what happens when it completes.
 enum ProposalKind {
     Batches(Vec<IncarnationId>),
     Tick,
@@ -64,7 +64,7 @@ enum ProposalKind {
         confirms: bool,
     },
     Commands(Option<oneshot::Sender<Result<u64, String>>>),
-    /// Of what became of origins: those that it resumes, each with the withdrawals before.
+    /// Changes the states of incarnations. Lists those that it resumes, each with its revocation counter.
     Incarnations(Vec<(IncarnationId, u64)>),
 }
 
@@ -75,43 +75,38 @@ struct NodeStream {
     unanswered: VecDeque<SentPing>,
 }
 
-/// A ping that may still be answered.
 struct SentPing {
     number: u64,
     sent_at: Instant,
-    /// What entries that left with it were stamped with.
+    /// The cluster time that an entry proposed at the same moment would have had.
     timestamp: Timestamp,
     committed: u64,
 }
 
-/// One node's leading in one term.
+/// The leader's state for one term.
 pub(super) struct LeaderTask {
     context: Arc<NodeContext>,
     consensus: Consensus,
     term: u64,
     state: Arc<LeaderState>,
-    /// The last `at` that was stamped.
+    /// The latest timestamp given to an entry or a ping.
     last_timestamp: Timestamp,
     batcher: ProposalBatcher,
     liveness: LivenessTracker,
     leases: DeliveryLeases,
     faults: FaultDetector,
-    /// Proposed faults whose outcome is not known yet.
+    /// The number of proposals in flight that record faults.
     fault_proposals: usize,
-    /// What those proposals record.
+    /// The faults that those proposals record.
     uncommitted_faults: Faults,
-    /// A confirmation of health is outstanding.
     confirmation_in_flight: bool,
     streams: BTreeMap<u64, NodeStream>,
     proposals: FuturesUnordered<BoxFuture<'static, CompletedProposal>>,
-    /// A Tick is outstanding.
     tick_in_flight: bool,
-    /// When the last one failed.
+    /// Set if the latest tick failed.
     tick_failed_at: Option<Instant>,
-    /// When the last one was proposed, and when the next may be if there was more to do.
     tick_proposed_at: Instant,
     tick_throttled_until: Instant,
-    /// When an entry of clients was proposed last.
     last_client_entry: Option<Instant>,
     open_proposed_at: BTreeMap<IncarnationId, Instant>,
     checks: u64,
@@ -120,7 +115,7 @@ pub(super) struct LeaderTask {
 }
 
 impl LeaderTask {
-    /// The log is known to its end: `last` is its last `at`.
+    /// The caller has applied the inherited log, whose last timestamp is `last_timestamp`.
     pub(super) fn new(
         context: Arc<NodeContext>,
         consensus: Consensus,
@@ -157,7 +152,7 @@ impl LeaderTask {
         }
     }
 
-    /// Leads until the role is another.
+    /// Runs until this node no longer leads the term.
     pub(super) async fn run(
         mut self,
         mut events: mpsc::Receiver<LeaderEvent>,
@@ -198,7 +193,7 @@ impl LeaderTask {
         self.close_all_streams(Reason::NotLeader);
     }
 
-    /// Sets the feature level of a cluster without a past, before anybody's origin is opened.
+    /// Sets the feature level of a new cluster, before any incarnation is opened.
     async fn set_initial_level(&mut self) {
         let initial = self.context.initial_level.load(Ordering::Relaxed);
         let level = self.consensus.with_machine(Machine::feature_level);
@@ -209,7 +204,8 @@ impl LeaderTask {
         }
     }
 
-    /// Hears what is at hand, and what those who are about to run have to say: it rides together.
+    /// Handles all queued events. It yields first, so that batches from tasks that are ready to run join the same
+    /// entry.
     async fn drain_events(&mut self, events: &mut mpsc::Receiver<LeaderEvent>) {
         tokio::task::yield_now().await;
         while let Ok(event) = events.try_recv() {
@@ -221,7 +217,7 @@ impl LeaderTask {
         self.state.clock.now(crate::now())
     }
 
-    /// How long ago it sent what a majority acknowledged last.
+    /// The time since the leader sent the latest message that a majority acknowledged.
     fn quorum_age(&self, now: Instant) -> Duration {
         if planted(Bug::IsolatedLeaderServes) {
             return Duration::ZERO;
@@ -235,7 +231,8 @@ impl LeaderTask {
         *self.state.quorum_lost.lock()
     }
 
-    /// Proposes a Tick if something is due; else how long until something is.
+    /// Proposes a tick if a timer is due. Otherwise returns how long to wait, or `None` if only an event can change the
+    /// answer.
     async fn tick_if_due(&mut self) -> Option<Duration> {
         if self.tick_in_flight || self.quorum_lost() {
             return None;
@@ -249,10 +246,10 @@ impl LeaderTask {
             .map(|failed| TICK_RETRY_DELAY.saturating_sub(crate::since(failed)))
             .unwrap_or_default();
         if next_due <= applied_time {
-            // The bound of an entry has left it over.
+            // The last entry reached its limit of timers and left this one due.
             let lag = Duration::from_millis(now.ms_since(next_due));
             if self.batcher.has_entries_in_flight() && lag <= TIMER_LAG_MAX {
-                // What is on its way takes some of it along, and this is asked again when it is applied.
+                // The entries in flight will fire more timers, and this runs again when one is applied.
                 return None;
             }
             delay = delay.max(
@@ -368,9 +365,10 @@ impl LeaderTask {
             && let Some(entry) = self.batcher.next_entry()
         {
             self.last_client_entry = Some(crate::now());
-            // A batch may end the session of a worker that gave up during the fault.
+            // Record pending faults first, because a batch may end the session of a worker that gave up during one.
             self.propose_health(None).await;
-            // The disks would be full before the next look at them: said in the log before this entry.
+            // The next disk check could come too late. If this entry would use up the reported free space, the refusal
+            // must precede it in the log.
             let bytes: usize = entry.batches.iter().map(Bytes::len).sum();
             if self.context.disk_quota.is_exhausted_by(bytes as u64) {
                 warn!("a majority of nodes is low on disk space; refusing puts");
@@ -387,7 +385,7 @@ impl LeaderTask {
         }
     }
 
-    /// What an entry that is proposed now is stamped with. Never less than before.
+    /// Returns the timestamp for an entry that is proposed now. It never decreases.
     fn next_timestamp(&mut self) -> Timestamp {
         self.last_timestamp = self.last_timestamp.max(self.now());
         self.last_timestamp
@@ -415,7 +413,7 @@ impl LeaderTask {
                 let result = proposal.await.map_err(|error| error.to_string());
                 (kind, result)
             })),
-            // It may be in the log all the same; whoever sends it again is recognised.
+            // The entry may still commit. A resent batch is then skipped as a duplicate.
             Err(error) => self.on_proposal_completed((kind, Err(error))),
         }
     }
@@ -463,7 +461,7 @@ impl LeaderTask {
                             .on_resume_applied(incarnation, revocations, index);
                     }
                 }
-                // The next look finds what is left to do.
+                // The next check proposes the commands again.
                 Err(error) => debug!(error, "cannot update the state of origins"),
             },
             ProposalKind::Commands(done) => {
@@ -471,7 +469,7 @@ impl LeaderTask {
                     debug!(error, "leader command failed");
                 }
                 if let Some(done) = done {
-                    // Nobody may wait for it any more.
+                    // The caller may have stopped waiting.
                     let _ = done.send(result);
                 }
             }
@@ -515,8 +513,7 @@ impl LeaderTask {
             connected.contains(&incarnation)
                 || views.iter().any(|view| view.open == Some(incarnation))
         });
-        // A suspension may have failed half-way, so that the machine knows nothing of it: a resume makes
-        // sure.
+        // A suspension may have been lost after the lease was revoked. Only a resume makes that lease renewable again.
         let views = views.into_iter().map(|view| {
             let revoked = view
                 .open
@@ -582,7 +579,7 @@ impl LeaderTask {
             lease_min_applied_index: min_applied_index,
         };
         if stream.downstream.try_send(FromLeader::Ping(ping)).is_err() {
-            // It is gone, or takes nothing.
+            // The node has disconnected or is not reading.
             self.close_stream(id, Reason::Reset);
         }
     }
@@ -603,7 +600,7 @@ impl LeaderTask {
     }
 }
 
-/// Says why, if there is room to say it; the end itself comes with the dropped sender.
+/// Asks the node to close the stream. If the channel is full, the node notices that the pings have stopped instead.
 fn send_end(downstream: &mpsc::Sender<FromLeader>, reason: Reason) {
     let _ = downstream.try_send(FromLeader::End(pb::ForwardEnd {
         reason: reason.into(),

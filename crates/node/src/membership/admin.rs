@@ -1,4 +1,7 @@
-//! Changes of members as people and newcomers ask for them.
+//! Executes the requests of operators and joining nodes: adding and removing members, and transferring leadership.
+//!
+//! Any node accepts a request and forwards it to the leader. There, `change_lock` serializes additions and removals
+//! with the steps of the `reconcile` task.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,28 +18,28 @@ use super::{
     probe::{describe_rpc_error, no_leader_reason},
 };
 
-/// How long one committed change, its forwarding included, may take.
+/// How long a node waits for a change to commit, or for the leader's response to a forwarded request.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a request is passed on towards the leader: once is enough unless it moves meanwhile.
+/// How many times a request may be forwarded toward the leader. One hop is enough unless leadership moves meanwhile.
 pub(crate) const HOPS_MAX: u32 = 3;
 
-/// A member whose report is older does not count as living.
+/// A report is evidence that its member is live for this long.
 pub(crate) const LIVE_REPORT_AGE_MAX: Duration = Duration::from_millis(1_500);
 
-/// A transfer of leadership that has not happened after this time did not work.
+/// How long the leader waits for a leadership transfer, or for the response to an invitation.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How a change ended.
+/// The result of an administrative request. On success it holds a message for the operator.
 pub(crate) type AdminResult = Result<String, AdminError>;
 
-/// Why a change was not made.
+/// An administrative request was refused or has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct AdminError {
-    /// What to do about it.
+    /// A message for the operator, which says what went wrong and what to do.
     pub reason: String,
-    /// Whether asking again later may help.
+    /// Whether the same request may succeed later.
     pub retryable: bool,
 }
 
@@ -90,7 +93,8 @@ pub(crate) fn no_leader_reply(context: &ClusterContext) -> pb::ChangeReply {
     change_reply(Err(AdminError::retryable(no_leader_reason(context))))
 }
 
-/// The leader that this node hears, if it is another one and the request may still be passed on.
+/// Returns the ID and address of the leader to forward a request to. Returns `None` if there is no active leader, this
+/// node is the leader, or no hops remain.
 pub(crate) fn forward_target(context: &ClusterContext, hops: u32) -> Option<(NodeId, String)> {
     let leader = context
         .active_leader()
@@ -99,7 +103,7 @@ pub(crate) fn forward_target(context: &ClusterContext, hops: u32) -> Option<(Nod
     Some((leader, member.address))
 }
 
-/// Carries a change out if this node leads, else passes it on to who does.
+/// Executes the change if this node is the leader, and otherwise forwards it to the leader.
 pub(crate) async fn execute_or_forward(
     context: &Arc<ClusterContext>,
     request: pb::ChangeRequest,
@@ -143,7 +147,7 @@ fn require_consensus(context: &ClusterContext) -> Result<&Consensus, AdminError>
     consensus.ok_or_else(|| AdminError::retryable("this node is still starting"))
 }
 
-/// A newcomer becomes a learner; the leader takes it from there.
+/// Adds a joining node as a learner. The `reconcile` task promotes it later.
 pub(crate) async fn add_learner(
     context: &Arc<ClusterContext>,
     candidate: Member,
@@ -167,12 +171,12 @@ pub(crate) async fn add_learner(
     Ok(format!("added {name} ({id}) as a learner"))
 }
 
-/// Invites the node at `address`; it joins by itself then.
+/// Invites the node at `address`, which then sends its own join request.
 async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
     let cluster = context
         .cluster()
         .ok_or_else(|| AdminError::retryable("this node is not bound to a cluster"))?;
-    // The newcomer asks any of them; who answers passes it on to the leader.
+    // The invited node can send its request to any of these members, which forwards it to the leader.
     let via: Vec<String> = context
         .membership()
         .members
@@ -223,7 +227,7 @@ async fn remove(context: &Arc<ClusterContext>, name_or_id: &str, force: bool) ->
             await_commit(consensus.remove(member.id)).await?;
             info!(id = %member.id, name = member.name, "member removed");
             let commands = vec![LeaderCommand::RetireNode(member.id)];
-            // The leader does it again if this is lost.
+            // If this proposal is lost, the `reconcile` task retires the ID.
             if let Err(error) = propose(context, commands).await {
                 warn!(id = %member.id, error, "the removed member's ID is not recorded as retired yet");
             }
@@ -231,7 +235,7 @@ async fn remove(context: &Arc<ClusterContext>, name_or_id: &str, force: bool) ->
         }
         member
     };
-    // A leader does not remove itself: its successor does.
+    // A leader does not remove itself. It transfers leadership, and the retried request reaches the new leader.
     transfer_leadership(context, "").await?;
     Err(AdminError::retryable(format!(
         "{} was the leader and has transferred leadership; repeat the request to remove it",
@@ -239,7 +243,7 @@ async fn remove(context: &Arc<ClusterContext>, name_or_id: &str, force: bool) ->
     )))
 }
 
-/// Hands leadership to the named voter, or to the most advanced one.
+/// Transfers leadership to the named voter or, if `name_or_id` is empty, to the reachable voter with the least lag.
 pub(crate) async fn transfer_leadership(
     context: &Arc<ClusterContext>,
     name_or_id: &str,
@@ -267,8 +271,8 @@ pub(crate) async fn transfer_leadership(
     transfer_to(context, consensus, to).await
 }
 
-/// Waits until `to` is level, hands over, and waits until another one leads: `to`, or it did not
-/// work.
+/// Starts a leadership transfer to `to`, and waits until this node follows another leader. Fails if that leader is not
+/// `to`, or after [`TRANSFER_TIMEOUT`].
 pub(crate) async fn transfer_to(
     context: &ClusterContext,
     consensus: &Consensus,
@@ -307,6 +311,7 @@ pub(crate) async fn transfer_to(
     }
 }
 
+/// Waits up to [`CHANGE_TIMEOUT`] for a membership change to commit. Every failure is retryable.
 pub(super) async fn await_commit<E: std::fmt::Display>(
     change: impl Future<Output = Result<(), E>>,
 ) -> Result<(), AdminError> {
@@ -319,6 +324,7 @@ pub(super) async fn await_commit<E: std::fmt::Display>(
     }
 }
 
+/// Proposes `commands` as the leader, and waits up to [`CHANGE_TIMEOUT`] until they are applied.
 pub(crate) async fn propose(
     context: &ClusterContext,
     commands: Vec<LeaderCommand>,

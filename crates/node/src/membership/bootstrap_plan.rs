@@ -1,3 +1,24 @@
+//! Decides how a node without a log entry enters a cluster. This module does no I/O.
+//!
+//! An empty disk can mean a new cluster, a new node, or a member that has lost its data. Initializing in the last two
+//! cases would create a second cluster. The node therefore sends a hello to its configured peers first, and
+//! [`BootstrapConfig::next_step`] decides from the responses:
+//!
+//! - If a peer has a log, the cluster exists. The node joins it if the cluster has a member with its name, which it
+//!   will replace, or awaits it after a restore, or if the node has `join` addresses. Otherwise it waits for an
+//!   invitation.
+//! - If no peer has a log, the initial member with the smallest name, the *initializer*, creates the cluster once all
+//!   the others respond. They wait for it.
+//! - A node that is configured with no peers creates a single-node cluster.
+//!
+//! Invariants:
+//! - Every initial member is *bound*, that is, has synced the cluster ID to its disk, before the first log entry is
+//!   written.
+//! - A bound node accepts no other cluster ID until an operator unbinds it ([`BootstrapConfig::check_bind`]).
+//! - A node with `join` addresses never initializes a cluster.
+//!
+//! See design 12.3.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_rpc::ClusterId;
@@ -5,62 +26,61 @@ use trellis_types::NodeId;
 
 use super::HelloResponse;
 
-/// A node as configuration names it.
+/// An entry of the `initial_members` setting.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seed {
-    /// Its stable name, such as `trellis-0`.
+    /// The node's stable name, such as `trellis-0`.
     pub name: String,
-    /// Host and port of its peer port. A DNS name stays a name.
+    /// The host and port of the node's peer listener. A DNS name is kept unresolved.
     pub address: String,
 }
 
-/// How a node without a log entry comes into a cluster, as its configuration says.
+/// This node's identity, and the settings that determine how it enters a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct BootstrapConfig {
-    /// This node's id.
     pub id: NodeId,
-    /// Its name.
     pub name: String,
-    /// Everybody who forms the cluster, this node included; empty if it is to be alone.
+    /// The nodes that bootstrap the cluster, including this one. Empty for a node that starts alone or only joins.
     pub initial_members: Vec<Seed>,
-    /// Peer addresses of a cluster that exists. A node that has some never initialises.
+    /// Peer addresses of an existing cluster. A node that has any never initializes a cluster.
     pub join: Vec<String>,
 }
 
-/// What the forming node has found out in one round of questions.
+/// The inputs of one bootstrap decision: the results of a round of hellos, and this node's own state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiscoveryRound {
-    /// What it is bound to itself.
+    /// The cluster that this node is bound to.
     pub bound_cluster: Option<ClusterId>,
-    /// By address: an answer, or why there is none.
+    /// The response from each address, or the reason why there is none.
     pub responses: BTreeMap<String, Result<HelloResponse, String>>,
-    /// A cluster that exists has asked for a member of this name at this address; what to do.
+    /// Set if an existing cluster has looked for a member with this node's name at its address. Holds the message for
+    /// the operator.
     pub expected_elsewhere: Option<String>,
 }
 
-/// What to do next.
+/// The next step of a node without a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BootstrapStep {
-    /// Bind to this cluster (to a new one if `None`), have every other initial member bind
-    /// itself to it, and only then initialise with all of them.
+    /// Bind to this cluster, or to a new ID if `None`. Then bind all other initial members, and only then initialize
+    /// the cluster.
     Initialize(Option<ClusterId>),
-    /// This node is bound, and the smallest name initialises: take part and wait for its entry.
+    /// This node is bound, and another node is the initializer. Proceed to the handshake and wait for the first log
+    /// entry.
     AwaitFirstEntry(ClusterId),
-    /// The cluster exists and counts this node among its members.
+    /// The cluster exists and already lists this node's ID.
     AlreadyMember(ClusterId),
-    /// Ask the cluster behind these addresses to take this node in.
+    /// Ask the existing cluster to add this node.
     Join {
-        /// Which.
         cluster: ClusterId,
-        /// Of those of its nodes that answered.
+        /// The addresses of the cluster's nodes that responded.
         via: Vec<String>,
     },
-    /// Ask again; the text says who is waited for, why, and what would help.
+    /// Repeat the round. The message says what the node is waiting for, and what would help.
     Wait(String),
 }
 
 impl BootstrapConfig {
-    /// The smallest name among the initial members: the only one that may initialise.
+    /// The smallest name among the initial members. Only that node may initialize the cluster.
     pub(crate) fn initializer(&self) -> Option<&str> {
         self.initial_members
             .iter()
@@ -68,8 +88,8 @@ impl BootstrapConfig {
             .min()
     }
 
-    /// Those who form the cluster, by name: the electorate while there is no membership. Nobody
-    /// for a node that is to join.
+    /// The names that count toward the handshake's majority while no membership exists. Empty for a node that has only
+    /// `join` addresses.
     pub(crate) fn initial_voters(&self) -> BTreeSet<String> {
         if self.initial_members.is_empty() && self.join.is_empty() {
             return BTreeSet::from([self.name.clone()]);
@@ -80,7 +100,7 @@ impl BootstrapConfig {
             .collect()
     }
 
-    /// The addresses to ask: all other initial members, and those to join.
+    /// The addresses to send hellos to: those of the other initial members, and those in `join`.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let others = self
             .initial_members
@@ -92,14 +112,12 @@ impl BootstrapConfig {
             .collect()
     }
 
-    /// Whether its configuration names no other node.
+    /// Whether the configuration names no other node.
     pub(crate) fn is_alone(&self) -> bool {
         self.addresses().is_empty()
     }
 
-    /// Decides from one round of answers. The node has no log entry.
-    ///
-    /// Source: design 12.3.
+    /// Decides what this node, which has no log entry, does after a round of hellos. See design 12.3.
     pub(crate) fn next_step(&self, round: &DiscoveryRound) -> BootstrapStep {
         let existing: Vec<(&String, &HelloResponse)> = round
             .responses
@@ -138,7 +156,7 @@ impl BootstrapConfig {
         self.initializer_step(round)
     }
 
-    /// A cluster exists already.
+    /// Decides the step when at least one peer has a log. `existing` holds the addresses and responses of those peers.
     fn step_for_existing_cluster(
         &self,
         cluster: ClusterId,
@@ -197,7 +215,8 @@ impl BootstrapConfig {
         ))
     }
 
-    /// What the smallest name does while no cluster exists.
+    /// Decides the initializer's step while no cluster exists. Every other initial member must respond, have the
+    /// expected name, and not be bound to another cluster.
     fn initializer_step(&self, round: &DiscoveryRound) -> BootstrapStep {
         let others = self
             .initial_members
@@ -257,7 +276,7 @@ impl BootstrapConfig {
     }
 }
 
-/// Why each of those that did not answer did not, as the tail of a sentence.
+/// Formats the round's failures as a parenthesized suffix for a message. Returns an empty string if there are none.
 fn format_failures(round: &DiscoveryRound) -> String {
     let failures: Vec<String> = round
         .responses
@@ -271,65 +290,57 @@ fn format_failures(round: &DiscoveryRound) -> String {
     }
 }
 
-/// A smallest node's wish that this node bind itself to a cluster.
+/// The initializer's request that this node bind itself to a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct BindRequest {
-    /// To which.
     pub cluster: ClusterId,
-    /// The name of who asks.
+    /// The sender's name.
     pub from: String,
-    /// The initial members as the asker's configuration names them.
+    /// The initial members in the sender's configuration.
     pub initial_members: Vec<Seed>,
 }
 
-/// Why a node does not bind itself.
+/// Why a node refuses a [`BindRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BindClusterError {
-    /// It is part of a cluster already.
+    /// The node already has a log entry.
     #[error("{name} is already a member of cluster {current} and cannot join cluster {requested}")]
     AlreadyMember {
-        /// Who refuses.
+        /// The name of the refusing node.
         name: String,
-        /// Where it belongs.
         current: ClusterId,
-        /// What was asked.
         requested: ClusterId,
     },
-    /// It is bound to another cluster id.
+    /// The node is bound to a different cluster ID.
     #[error(
         "{name} is bound to cluster {current}, not to {requested}; if {current} was never formed, run `trellis member unbind` \
          on {name}"
     )]
     BoundElsewhere {
-        /// Who refuses.
+        /// The name of the refusing node.
         name: String,
-        /// Where it is bound.
         current: ClusterId,
-        /// What was asked.
         requested: ClusterId,
     },
-    /// Two configurations differ.
+    /// The two nodes have different `initial_members`, or the sender is not the initializer.
     #[error(
         "initial_members differ: {from} has {theirs}, {name} has {ours}; use the same list on all nodes"
     )]
     ConfigMismatch {
-        /// Who refuses.
+        /// The name of the refusing node.
         name: String,
-        /// Who asked.
+        /// The sender's name.
         from: String,
-        /// The asker's list.
+        /// The sender's list.
         theirs: String,
-        /// The refuser's list.
+        /// The refusing node's list.
         ours: String,
     },
 }
 
 impl BootstrapConfig {
-    /// Whether this node may bind itself as asked.
-    ///
-    /// # Errors
-    ///
-    /// Why not, and what to do about it.
+    /// Checks whether this node may bind itself as requested. A repeated request for the same cluster succeeds until
+    /// the node has a log entry.
     pub(crate) fn check_bind(
         &self,
         has_log: bool,

@@ -1,5 +1,14 @@
-//! How a node without a log entry comes to a cluster: it forms one with the other initial members, is bound to
-//! one that another forms, or asks to be taken in.
+//! Brings a node without a log entry into a cluster, by carrying out the decisions of `BootstrapConfig::next_step`.
+//!
+//! In each round the node sends a hello to its configured peers, and then does one of the following:
+//!
+//! - As the initializer, it binds itself to a cluster ID and sends a `Bind` request to every other initial member. The
+//!   responses supply their node IDs for the first membership.
+//! - As another initial member, it waits until that request has bound it.
+//! - If the cluster already exists, it binds itself and, unless it is already a member, sends a `Join` request. This is
+//!   how both a new node and the replacement for a dead one become learners.
+//!
+//! A failed round is repeated, and its reason appears in `trellis status`. See design 12.3 and 12.4.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,14 +30,17 @@ use super::{
     startup_task::{Backoff, REQUEST_TIMEOUT, send_hello},
 };
 
-/// A cluster that is about to be formed.
+/// The members of a new cluster, all of which are bound to it.
 pub(super) struct InitialCluster {
     pub(super) members: Vec<Member>,
-    /// The highest feature level that all of them understand; 0 if one has not told.
+    /// The highest feature level that all members support, or 0 if one did not report its level.
     pub(super) level: u32,
 }
 
-/// Binds the node to a cluster, and says whom it is to initialise that with, if it is.
+/// Repeats discovery until this node is bound to a cluster that it is, or will be, a member of. Returns the initial
+/// membership if this node must initialize the cluster.
+///
+/// When the node joins an existing cluster, `extra_addresses` receives the addresses of the members that responded.
 pub(super) async fn bootstrap_or_join(
     context: &Arc<ClusterContext>,
     extra_addresses: &mut Vec<String>,
@@ -59,6 +71,7 @@ pub(super) async fn bootstrap_or_join(
     }
 }
 
+/// Sends a hello to every configured or inviting address, and decides on the next step.
 async fn discover(context: &ClusterContext) -> BootstrapStep {
     let mut config = context.bootstrap.clone();
     config
@@ -77,9 +90,10 @@ async fn discover(context: &ClusterContext) -> BootstrapStep {
     })
 }
 
-/// For a node that takes part without a log entry and waits for its cluster to be formed: asks to join if that cluster
-/// already exists without it. After a restore, the empty nodes are a majority of the initial members and can reach this
-/// state while the restored node is unreachable.
+/// Asks to join if the cluster exists without this node, which is already running Raft and waiting for its first entry.
+///
+/// This can happen after a restore. The empty nodes are a majority of the initial members, so they can pass the
+/// handshake while the restored node is unreachable.
 pub(super) async fn join_if_cluster_exists(context: &Arc<ClusterContext>) {
     if let BootstrapStep::Join { cluster, via } = discover(context).await
         && let Err(reason) = join(context, cluster, &via).await
@@ -91,7 +105,7 @@ pub(super) async fn join_if_cluster_exists(context: &Arc<ClusterContext>) {
 async fn bind(context: &Arc<ClusterContext>, cluster: ClusterId) -> Result<(), String> {
     let _guard = context.bind_lock.lock().await;
     match context.cluster() {
-        // The round that led here is out of date.
+        // The node was bound to another cluster after the round that chose this one.
         Some(other) if other != cluster => Err(format!("bound to cluster {other} in the meantime")),
         _ => context
             .bind(cluster)
@@ -100,8 +114,8 @@ async fn bind(context: &Arc<ClusterContext>, cluster: ClusterId) -> Result<(), S
     }
 }
 
-/// The smallest name binds itself, then has all others bind themselves; only then may it
-/// initialise.
+/// Binds the initializer, and then all other initial members. The cluster may be initialized only after this has
+/// succeeded.
 async fn bind_initial_members(
     context: &Arc<ClusterContext>,
     bound: Option<ClusterId>,
@@ -131,7 +145,7 @@ async fn bind_initial_members(
     Ok(InitialCluster { members, level })
 }
 
-/// The member, and the feature level that it understands.
+/// Asks one initial member to bind itself. Returns that member and the highest feature level that it supports.
 async fn send_bind(
     context: &ClusterContext,
     cluster: ClusterId,
@@ -183,7 +197,8 @@ async fn send_bind(
     Ok((member, reply.level))
 }
 
-/// Binds, then asks the cluster to take this node in. `Ok` once it is a learner.
+/// Binds this node, and sends a join request to each address in `via` until one succeeds. On success the node is a
+/// member, initially a learner.
 async fn join(
     context: &Arc<ClusterContext>,
     cluster: ClusterId,
@@ -205,7 +220,7 @@ async fn join(
                     .peer_client(NodeId::default(), address, ChannelKind::Control)?;
             peer.join(request).await
         };
-        // The answer waits for a committed change.
+        // The leader responds only after the change has committed, so this needs the longer timeout.
         reason = match timeout(CHANGE_TIMEOUT, call).await {
             Ok(Ok(reply)) => match reply.into_inner() {
                 pb::ChangeReply {

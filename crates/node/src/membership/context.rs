@@ -1,3 +1,9 @@
+//! [`ClusterContext`], the state that the membership and maintenance tasks share.
+//!
+//! Lock order: `bind_lock` and `change_lock` are held across awaits, and are taken before any other lock, but never
+//! together. The remaining locks are held briefly. Among them, `stage` precedes `stage_logged_at`, and `divergence`
+//! precedes the lock of the recent digests.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
@@ -24,60 +30,59 @@ use crate::upkeep::{
     AppliedInfo, DiskThreshold, DivergenceDetector, DrainProgress, MemberTable, UpgradeTracker,
 };
 
-/// A leader that no majority has acknowledged for longer counts for nobody (design 7).
+/// A leader is valid only if a majority has acknowledged it within this time (design 7.5).
 pub(crate) const QUORUM_ACK_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A leader that was heard longer ago than this is not said to be heard in answers to hellos.
+/// A follower considers its leader active if they have been in contact within this time.
 pub(crate) const LEADER_CONTACT_AGE_MAX: Duration = Duration::from_millis(1_500);
 
-/// A leader whose pings have not come for so long may be gone, if others say so, too: three
-/// heartbeats.
+/// After this time without contact, three heartbeats, a follower agrees in a fast election that the leader is gone.
 pub(crate) const LEADER_SILENCE_THRESHOLD: Duration = Duration::from_millis(300);
 
-/// How long a difference that nobody can decide is borne: the next reports usually decide it.
+/// How long a follower keeps serving clients during an unresolved divergence. The next reports usually resolve it.
 const DIVERGENCE_GRACE: Duration = Duration::from_secs(2);
 
-/// Why the doors of a node are closed whose state is wrong.
+/// The reason for blocking clients on a quarantined node.
 const QUARANTINED: &str = "quarantined";
 
-/// Why the doors of a follower are closed whose state may be.
+/// The reason for blocking clients on a follower with an unresolved divergence.
 const DIVERGED: &str = "the state differs from the leader's";
 
-/// Why the doors of a node are closed that takes no entries in for want of room.
+/// The reason for blocking clients on a node that is excluded for lack of disk space.
 const LOW_DISK: &str = "low on disk space";
 
-/// Why the doors of a node are closed that should be a member elsewhere.
+/// The reason for blocking clients on a node that another cluster expects as a member.
 const EXPECTED_ELSEWHERE: &str = "another cluster has a member with this name and address";
 
-/// What is waited for is logged again after this time.
+/// How often an unchanged stage is logged again while the node waits.
 const STAGE_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How far a node has come. Only `Running` takes part in Raft.
+/// How far the node's startup has progressed. The strings say what it is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// It has no log entry and looks for a cluster, or forms one.
+    /// The node has no log entry, and is creating or looking for a cluster.
     Bootstrapping(String),
-    /// It asks the others whether it may take part.
+    /// The node is asking its peers whether it may participate.
     Hello(String),
-    /// It takes part.
+    /// The node participates in Raft.
     Running,
-    /// It never will with this folder and configuration.
+    /// The node must stop. This stage is final.
     Stopped(FatalError),
 }
 
-/// Why a node has to stop for good. The text says what to do.
+/// Why a node must stop. The message tells the operator what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FatalError {
-    /// Others know better than its disk.
+    /// The node was removed or is a duplicate, its data directory is stale, or its cluster was replaced.
     #[error(transparent)]
     Hello(#[from] HelloError),
-    /// The cluster speaks of things that this binary does not understand.
+    /// The cluster uses a feature level that this binary does not support.
     #[error(transparent)]
     FeatureLevel(#[from] UnsupportedLevelError),
-    /// A person unbound it while it took part in forming.
+    /// An operator unbound the node after it had left the bootstrap stage.
     #[error("this node was unbound from its cluster; restart it to form or join another")]
     Unbound,
-    /// Its consensus can't go on.
+    /// Raft could not be initialized, or the node failed in another way.
     #[error("{0}")]
     Failed(String),
 }
@@ -89,79 +94,82 @@ impl FatalError {
     }
 }
 
-/// What the tasks around membership share: who this node is, what it knows, how far it has come.
+/// The state that the membership and maintenance tasks share: this node's identity, its stage, and what it knows about
+/// the other members.
 pub(crate) struct ClusterContext {
     pub(crate) identity: Arc<dyn Identity>,
     pub(crate) peers: Peers,
     pub(crate) bootstrap: BootstrapConfig,
-    /// The peer address that goes into the membership.
+    /// This node's peer address, as it should appear in the membership.
     pub(crate) address: String,
     pub(crate) version: String,
     pub(crate) consensus: OnceLock<Consensus>,
     pub(crate) data_plane: OnceLock<Arc<dyn DataPlaneControl>>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) disk_threshold: DiskThreshold,
-    /// As many jobs as the own memory holds.
+    /// The number of jobs that fit in this node's memory.
     pub(crate) jobs_max: u64,
     pub(crate) member_table: MemberTable,
     pub(crate) applied_info: Arc<AppliedInfo>,
-    /// Differences between two replicas' digests, counted once each.
+    /// The number of digest mismatches between replicas. Each is counted once.
     pub(crate) digest_mismatches: AtomicU64,
-    /// What the digests of all members say; of a follower, only its own and the leader's.
+    /// Compares digests. The leader has those of all members; a follower receives only the leader's.
     pub(crate) divergence: Mutex<DivergenceDetector>,
-    /// Why this node's state can't be relied upon: it is out, for good.
+    /// Set if this node's state can no longer be trusted. Only a rebuild ends a quarantine.
     pub(crate) quarantine_reason: OnceLock<String>,
-    /// Since when, and how, the state differs from another's while nobody can tell which is right.
+    /// Set while this node's state differs from another's and no majority shows which is correct. Holds the start time
+    /// and a message.
     pub(crate) unresolved_divergence: Mutex<Option<(Instant, String)>>,
-    /// Another cluster misses this node, which has none or formed one alone; what to do.
+    /// Set if this node is alone, and another cluster expects a member with its name at its address. Holds the message
+    /// for the operator.
     pub(crate) expected_elsewhere: OnceLock<String>,
-    /// What took the place of the cluster that this node belongs to, as it was told at its start.
+    /// Set if a peer reported, while this node was not serving, that a restored or recovered cluster has replaced its
+    /// cluster.
     pub(crate) replaced_by: OnceLock<HelloError>,
-    /// When a node was last heard of the cluster whose place this one has taken, or of the one that took
-    /// its place, while both serve; and what that means.
+    /// The latest warning that a cluster and its replacement are both serving clients, and when it was logged.
     pub(crate) fork_warning: Mutex<Option<(Instant, String)>>,
-    /// One binding, unbinding or joining at a time.
+    /// Serializes binding and unbinding.
     pub(crate) bind_lock: tokio::sync::Mutex<()>,
-    /// Rung when the node was bound or invited.
+    /// Wakes the startup task when the node is bound or invited.
     pub(crate) bound_or_invited: Notify,
-    /// Where an existing cluster has asked this node to join.
+    /// The peer addresses from the latest invitation to join a cluster.
     pub(crate) invited_via: Mutex<Vec<String>>,
     pub(crate) stage: watch::Sender<Stage>,
-    /// Whether it has taken part since its start.
+    /// Whether this process has started Raft.
     pub(crate) has_participated: AtomicBool,
     pub(crate) draining: watch::Sender<bool>,
-    /// How far a drain is that waits.
+    /// The progress of a graceful drain.
     pub(crate) drain_progress: Mutex<DrainProgress>,
-    /// The own log or apply does not move although there is work.
+    /// Whether this node's log or `apply` has pending work but makes no progress.
     pub(crate) stalled: AtomicBool,
-    /// Why members that are not present can't be reached, as this node found.
+    /// The latest probe results for the members that are not live.
     pub(crate) member_probes: Mutex<BTreeMap<NodeId, MemberProbe>>,
-    /// The own disk is short while a majority has room: the cluster goes on without this node.
+    /// Whether the cluster continues without this node, because it is low on disk space while a majority is not.
     pub(crate) excluded: AtomicBool,
-    /// What learners wait for, as this node found when it last looked while leading.
+    /// Why each learner cannot be promoted yet. Empty unless this node is the leader.
     pub(crate) waiting_learners: Mutex<Vec<String>>,
-    /// What is known, and wanted, of the next feature level.
+    /// Tracks requests and support for the next feature level.
     pub(crate) upgrade: UpgradeTracker,
-    /// One change of members at a time.
+    /// Serializes membership changes on the leader.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
-    /// What is needed for requests to the HTTP API that one group passes on to another.
+    /// The state for forwarding HTTP API requests between groups.
     pub(crate) forwarding: Forwarding,
-    /// Whose disks are below the mark, as this node last saw, and who that is by name.
+    /// The IDs and names of the voters that were low on disk space at the last check.
     pub(crate) low_disk_voters: Mutex<BTreeMap<NodeId, String>>,
-    /// Whether this process says that it is the node: it has found nobody else.
+    /// Whether this process has passed its self-check for duplicates, and so advertises its address in hellos.
     pub(crate) claims_id: AtomicBool,
-    /// Since when it takes part.
+    /// When this process started Raft.
     pub(crate) participating_since: OnceLock<Instant>,
-    /// The last copy of this node that asked.
+    /// Tracks the latest other process that sent a hello with this node's ID.
     pub(crate) duplicate_tracker: Mutex<DuplicateTracker>,
-    /// Nodes at whom somebody is looking.
+    /// The nodes whose boot ID is being verified by a probe.
     pub(crate) verifying: Mutex<BTreeSet<NodeId>>,
-    /// When it was last said what is waited for.
+    /// When the stage was last logged.
     pub(crate) stage_logged_at: Mutex<Instant>,
     pub(crate) started_at: Instant,
-    /// When a leader last answered a report of this node.
+    /// When a leader last responded to a report from this node.
     pub(crate) last_report_ack: Mutex<Option<Instant>>,
-    /// When the runtime last proved that it turns.
+    /// When the maintenance loop last ran. The liveness probe checks this.
     pub(crate) last_heartbeat: Mutex<Instant>,
 }
 
@@ -173,7 +181,7 @@ impl fmt::Debug for ClusterContext {
     }
 }
 
-/// A cluster's id for people, if there is one.
+/// Formats an optional cluster ID for a message.
 pub(crate) fn format_cluster_id(cluster: Option<ClusterId>) -> String {
     cluster.map_or_else(|| "none".to_owned(), |cluster| cluster.to_string())
 }
@@ -205,12 +213,12 @@ impl ClusterContext {
         Some(self.peer_identity().get().cluster).filter(|cluster| *cluster != ClusterId::NONE)
     }
 
-    /// The same, for the log.
+    /// Formats this node's cluster ID for log messages.
     pub(crate) fn cluster_label(&self) -> String {
         format_cluster_id(self.cluster())
     }
 
-    /// The newest membership in the own log; empty if there is none.
+    /// The latest membership in this node's log, or an empty one if there is none.
     pub(crate) fn membership(&self) -> Membership {
         self.consensus
             .get()
@@ -218,7 +226,8 @@ impl ClusterContext {
             .unwrap_or_default()
     }
 
-    /// Whether the node has a log entry: the first of every log is a membership.
+    /// Whether the node has a log entry. The first entry of every log is a membership, so it is enough to check for
+    /// voters.
     pub(crate) fn has_log(&self) -> bool {
         !self.membership().voters.is_empty()
     }
@@ -229,7 +238,8 @@ impl ClusterContext {
             .map_or(Role::Stopped, |consensus| *consensus.role().borrow())
     }
 
-    /// The term in which this node leads with a majority behind it.
+    /// Returns the term if this node is a valid leader: one that a majority has acknowledged within
+    /// [`QUORUM_ACK_AGE_MAX`].
     pub(crate) fn leader_term(&self) -> Option<u64> {
         let consensus = self.consensus.get()?;
         let Role::Leader { term } = self.role() else {
@@ -241,7 +251,8 @@ impl ClusterContext {
             .map(|_| term)
     }
 
-    /// The leader that this node hears, itself included.
+    /// Returns this node if it is a valid leader, or else its leader if they have been in contact within
+    /// [`LEADER_CONTACT_AGE_MAX`].
     pub(crate) fn active_leader(&self) -> Option<NodeId> {
         if self.leader_term().is_some() {
             return Some(self.id());
@@ -251,7 +262,7 @@ impl ClusterContext {
         self.followed_leader()
     }
 
-    /// The leader that this node follows, heard or not.
+    /// The leader that this node follows according to Raft, however long ago they were in contact.
     pub(crate) fn followed_leader(&self) -> Option<NodeId> {
         match self.role() {
             Role::Follower { leader, .. } | Role::Learner { leader, .. } => leader,
@@ -259,8 +270,8 @@ impl ClusterContext {
         }
     }
 
-    /// How long ago a leader that counts was heard; `None` if none was since the start. It pings only
-    /// nodes with clients; those without hear it when they report.
+    /// The time since the last contact with a valid leader, or `None` if there has been none since startup. The leader
+    /// pings only nodes that have a forward stream, so its response to a report also counts.
     pub(crate) fn leader_contact_age(&self) -> Option<Duration> {
         let ping_age = self
             .data_plane
@@ -270,7 +281,8 @@ impl ClusterContext {
         ping_age.into_iter().chain(report_ack_age).min()
     }
 
-    /// How long this process has taken part; zero while it hears no leader.
+    /// How long this process has participated in Raft, or zero while it has no active leader. Of two duplicates, the
+    /// one with the longer time continues.
     pub(crate) fn serving_time(&self) -> Duration {
         match self.participating_since.get() {
             Some(since) if self.active_leader().is_some() => {
@@ -280,8 +292,7 @@ impl ClusterContext {
         }
     }
 
-    /// What this node says to another one to get to know it; to nobody in particular if `to` is no
-    /// member.
+    /// Builds a hello. If `to` is a member, the request names it as the node expected at the address.
     pub(crate) fn hello_request(&self, to: NodeId) -> pb::HelloRequest {
         let membership = self.membership();
         let advertises = !self.has_log() || self.claims_id.load(Ordering::Relaxed);
@@ -301,8 +312,8 @@ impl ClusterContext {
         }
     }
 
-    /// This node's state is not what the cluster agreed on: it takes itself out, for good. Its log
-    /// and vote are good, so it goes on as a follower; nobody is answered from its state.
+    /// Quarantines this node, because its state differs from that of a majority (ADR 0005). Its log and vote are
+    /// intact, so it remains a follower, but it serves no clients.
     pub(crate) async fn quarantine(&self, reason: String) {
         if self.quarantine_reason.set(reason.clone()).is_err() {
             return;
@@ -320,7 +331,7 @@ impl ClusterContext {
         }
     }
 
-    /// What a quarantine means for the rest of the node.
+    /// Stops this node from campaigning, sending snapshots and serving clients.
     pub(crate) fn enforce_quarantine(&self) {
         if let Some(consensus) = self.consensus.get() {
             consensus.mark_state_diverged();
@@ -330,8 +341,10 @@ impl ClusterContext {
         }
     }
 
-    /// The state differs from another's, and nobody can tell which is right. A follower that goes on
-    /// differing gives way to the leader: one story is told, even if it may be the wrong one.
+    /// Records or clears an unresolved divergence, and then updates whether clients are blocked.
+    ///
+    /// If the divergence lasts for [`DIVERGENCE_GRACE`], a follower blocks its clients and leaves the leader to serve.
+    /// Clients then see one consistent state, even if it may be the wrong one.
     pub(crate) fn set_unresolved_divergence(&self, reason: Option<String>) {
         if self.quarantine_reason.get().is_some() {
             return;
@@ -370,7 +383,7 @@ impl ClusterContext {
         }
     }
 
-    /// The cluster goes on without this node while its disk is short, or with it again.
+    /// Sets whether the cluster continues without this node because it is low on disk space (ADR 0009).
     pub(crate) fn set_excluded(&self, excluded: bool) {
         if self.excluded.swap(excluded, Ordering::Relaxed) == excluded {
             return;
@@ -385,7 +398,8 @@ impl ClusterContext {
                 "this node is participating again, because it has disk space or the cluster needs it"
             );
         }
-        // Closes or opens the doors, unless there is a graver reason.
+        // Setting the same divergence again updates whether clients are blocked, and gives precedence to more serious
+        // reasons.
         let reason = self
             .unresolved_divergence
             .lock()
@@ -394,7 +408,7 @@ impl ClusterContext {
         self.set_unresolved_divergence(reason);
     }
 
-    /// Lets nobody in who is looked for elsewhere. Whether that is so.
+    /// Blocks clients if another cluster expects this node as a member, and returns whether that is the case.
     pub(crate) fn close_if_expected_elsewhere(&self) -> bool {
         let expected_elsewhere = self.expected_elsewhere.get().is_some();
         if expected_elsewhere && let Some(data_plane) = self.data_plane.get() {
@@ -403,7 +417,8 @@ impl ClusterContext {
         expected_elsewhere
     }
 
-    /// Whether this node would lead: not on its way out, and not with a disk that stands still.
+    /// Whether this node is fit to become the leader: it is not stalled, excluded or quarantined, and is not draining
+    /// unless the cluster still needs it.
     pub(crate) fn can_lead(&self) -> bool {
         (!*self.draining.borrow() || self.drain_progress.lock().is_needed)
             && !self.stalled.load(Ordering::Relaxed)
@@ -411,13 +426,14 @@ impl ClusterContext {
             && self.quarantine_reason.get().is_none()
     }
 
-    /// Whether the leader has been silent for three heartbeats.
+    /// Whether this node has had no contact with a leader within [`LEADER_SILENCE_THRESHOLD`].
     pub(crate) fn is_leader_silent(&self) -> bool {
         self.leader_contact_age()
             .is_none_or(|age| age > LEADER_SILENCE_THRESHOLD)
     }
 
-    /// Says what is waited for, and logs it: when it is something else, and from time to time.
+    /// Sets and logs the stage, unless the node has stopped. An unchanged stage is logged again only after
+    /// [`STAGE_LOG_INTERVAL`].
     pub(crate) fn set_stage(&self, stage: Stage) {
         self.stage.send_if_modified(|current| {
             let mut stage_logged_at = self.stage_logged_at.lock();
@@ -442,7 +458,7 @@ impl ClusterContext {
         self.set_stage(Stage::Stopped(reason));
     }
 
-    /// Resolves when the node has to stop.
+    /// Resolves when the node must stop.
     pub(crate) async fn stopped(&self) -> FatalError {
         let mut stage = self.stage.subscribe();
         let stopped = stage
@@ -450,12 +466,12 @@ impl ClusterContext {
             .await;
         match stopped.as_deref() {
             Ok(Stage::Stopped(reason)) => reason.clone(),
-            // The sender lives as long as `self`.
+            // This is unreachable, because the sender lives as long as `self`.
             _ => FatalError::Failed("the node has stopped".into()),
         }
     }
 
-    /// Binds to `cluster`, synced, and speaks in its name from then on.
+    /// Durably binds this node to `cluster`. Its peer requests then carry that cluster ID.
     pub(crate) async fn bind(self: &Arc<Self>, cluster: ClusterId) -> io::Result<()> {
         if self.identity.cluster() != Some(cluster) {
             let identity = self.identity.clone();

@@ -1,4 +1,4 @@
-//! Between the messages of `proto/trellis/peer.proto` and the words of this folder.
+//! Conversions between the protobuf messages of the `Peer` service and the membership types.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(crate) fn encode_cluster_id(cluster: ClusterId) -> Bytes {
     Bytes::copy_from_slice(&cluster.0.to_be_bytes())
 }
 
-/// `None` for anything that is no sixteen bytes, and for "no cluster".
+/// Returns `None` if `raw` is not sixteen bytes long, or encodes [`ClusterId::NONE`].
 pub(crate) fn decode_cluster_id(raw: &[u8]) -> Option<ClusterId> {
     let raw: [u8; 16] = raw.try_into().ok()?;
     Some(ClusterId(u128::from_be_bytes(raw))).filter(|cluster| *cluster != ClusterId::NONE)
@@ -50,7 +50,7 @@ pub(crate) fn decode_seed(seed: pb::Seed) -> Seed {
     }
 }
 
-/// `None` if the cluster id is none.
+/// Returns `None` if the request has no valid cluster ID.
 pub(crate) fn decode_bind_request(request: pb::BindRequest) -> Option<BindRequest> {
     Some(BindRequest {
         cluster: decode_cluster_id(&request.cluster)?,

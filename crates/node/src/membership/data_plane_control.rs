@@ -1,3 +1,5 @@
+//! The interface through which membership and maintenance use the data plane, the part of a node that serves clients.
+
 use std::{sync::Arc, time::Duration};
 
 use futures::{future::BoxFuture, stream::BoxStream};
@@ -6,48 +8,40 @@ use trellis_queue::{LeaderCommand, RoutingTable};
 use trellis_rpc::pb;
 use trellis_types::{GroupId, IncarnationId, NodeId, Timestamp};
 
-/// What membership needs of the node's core: who is heard, what time it is, and a voice in the
-/// log while this node leads.
+/// What membership, maintenance and the peer service need from the data plane: liveness, cluster time, control of the
+/// frontends, and proposals.
 pub trait DataPlaneControl: Send + Sync + 'static {
-    /// How long ago a ping of a leader that counts was heard; `None` if never since the start.
-    /// Small on a leader that counts itself.
+    /// The time since the last ping from a valid leader, or `None` if there has been none since startup. A valid leader
+    /// also pings itself.
     fn leader_contact_age(&self) -> Option<Duration>;
 
-    /// While this node leads: whether the member's origin is present (age at most 1.5 s, design 7).
-    /// False for members without an origin.
+    /// Whether `node` has a live incarnation, that is, one whose age is at most 1.5 s (design 7.4). Always false unless
+    /// this node is the leader.
     fn is_live(&self, node: NodeId) -> bool;
 
-    /// What this node knows of time, for answers to hellos.
+    /// Returns this node's estimate of cluster time, for a hello response.
     fn clock_report(&self) -> pb::Clock;
 
-    /// What another node knows of time.
+    /// Records another node's estimate of cluster time.
     fn on_clock_report(&self, node: NodeId, clock: pb::Clock);
 
-    /// The open origin of this node: its listeners are open.
+    /// Returns this node's incarnation while its client listeners are open.
     fn incarnation(&self) -> Option<IncarnationId>;
 
-    /// Why the listeners are closed; meaningless while they are open.
+    /// Why the client listeners are closed. The result has no meaning while they are open.
     fn closed_reason(&self) -> String;
 
-    /// Lets no client in for as long as there is a reason, and gives up those who are there.
+    /// With a reason, disconnects all clients and refuses new ones. `None` lifts the block.
     fn block_clients(&self, reason: Option<&'static str>);
 
-    /// The stream of an origin of node `from` to this leader.
-    ///
-    /// # Errors
-    ///
-    /// That it can't be served now.
+    /// Serves a forward stream, on which node `from` sends its batches to this leader.
     fn forward(
         &self,
         from: NodeId,
         upstream: Streaming<pb::ForwardUpstream>,
     ) -> Result<BoxStream<'static, Result<pb::ForwardDownstream, Status>>, Status>;
 
-    /// Sessions of clients of another group's node.
-    ///
-    /// # Errors
-    ///
-    /// That it can't be served now.
+    /// Serves a link, which carries the client sessions of a node in another group.
     fn serve_sessions(
         &self,
         upstream: Streaming<pb::LinkRequestBatch>,
@@ -56,52 +50,53 @@ pub trait DataPlaneControl: Send + Sync + 'static {
         Err(Status::unimplemented("this node does not serve clients"))
     }
 
-    /// Cluster time as this node estimates it: the state's own stands still while nothing happens.
+    /// Returns this node's estimate of cluster time. The state machine's own time advances only with entries, so it
+    /// falls behind in an idle cluster.
     fn cluster_time(&self) -> Option<Timestamp>;
 
-    /// Which group this is, and who owns which tubes; `None` as long as there are no others.
+    /// Returns this node's group and the routing table, or `None` if the cluster is not sharded.
     fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)>;
 
-    /// From which index on state may be read as of now.
+    /// Serves a request for a read index.
     fn read_index(&self) -> BoxFuture<'_, Result<pb::ReadIndexReply, Status>>;
 
-    /// What this node's front end counts.
+    /// Returns this node's counters to a peer that collects them for `stats`.
     fn local_counters(
         &self,
         request: pb::CensusRequest,
     ) -> BoxFuture<'_, Result<pb::CensusReply, Status>>;
 
-    /// Whether this node still has a session.
+    /// Returns whether `session` is still open on this node.
     fn has_session(&self, session: pb::SessionId) -> pb::HasSessionReply;
 
-    /// Proposes commands of the leader and waits until this node has applied them.
+    /// Proposes `commands` as the leader, and waits until this node has applied them.
     ///
-    /// Resolves to the index, or to why it did not happen (it may still).
+    /// Resolves to the entry's index. After an error, the entry may still commit.
     fn propose(&self, commands: Vec<LeaderCommand>) -> BoxFuture<'_, Result<u64, String>>;
 
-    /// This node is about to form a cluster whose members all understand this feature level (0: not all have told). If it leads
-    /// that first, no client is served below it.
+    /// Sets the feature level that all initial members support, or 0 if one did not report its level. If this node
+    /// becomes the new cluster's first leader, it applies that level before any client is served.
     fn set_initial_level(&self, level: u32);
 
-    /// While this node leads: the disks of a majority have room for so many bytes of entries. Puts are
-    /// refused when they are used up before this is said again.
+    /// Tells the leader how many bytes of entries a majority of disks can store. If they are used up before the next
+    /// call, the leader refuses puts.
     fn set_write_budget(&self, bytes: u64);
 
-    /// Whether puts of this node's own clients get `DRAINING` (SIGUSR1).
+    /// Whether this node replies `DRAINING` to the puts of its own clients (SIGUSR1).
     fn refuses_puts(&self) -> bool;
 
-    /// How long no leader may have been heard by a node that is ready.
+    /// The longest time without contact with a leader during which this node is still ready.
     fn ready_contact_age_max(&self) -> Duration;
 
-    /// Closes listeners and sessions in good order for a planned stop: no new client, what
-    /// is submitted is carried out, remaining reservations are orphaned. Bounded by itself.
+    /// Closes the listeners and sessions for a planned stop, in bounded time. Submitted commands complete, and the
+    /// remaining reservations are orphaned.
     fn close_frontends(&self) -> BoxFuture<'_, ()>;
 
-    /// Hands out no more jobs, and disconnects clients as they finish theirs. Resolves when all are gone, or after
-    /// `limit`.
+    /// Stops delivering jobs, and disconnects each client when it has finished its reserved jobs. Resolves when all are
+    /// gone, or after `timeout`.
     fn shed_clients(&self, timeout: Duration) -> BoxFuture<'_, ()>;
 
-    /// What a probe from another group is told.
+    /// Returns the reply to a probe from another group.
     fn probe_reply(&self) -> pb::ProbeReply {
         pb::ProbeReply::default()
     }

@@ -1,7 +1,19 @@
-//! Two processes under one node id: one of them runs on a copy of the other's data folder, because
-//! somebody cloned a machine, restored its snapshot beside it, or started a replaced one again.
+//! Detects two processes that use the same node ID, and stops one of them.
 //!
-//! Who is present stays, and the other one stops: see `docs/adr/0010-who-comes-first-is-the-node.md`.
+//! A data directory holds a node's whole identity. If an operator clones a machine or restarts one that was replaced,
+//! two processes compete for one vote, and the copy looks like a node that has moved. Each process therefore generates
+//! a random *boot ID*, and every node accepts only one boot ID per member. The process that was there first wins:
+//!
+//! - Before a starting node advertises its address, it probes that address and the one in its log ([`SelfCheck`]). It
+//!   stops if it finds another process with its ID.
+//! - A node that receives a hello with an unexpected boot ID probes the member's known address ([`find_duplicate`]). If
+//!   another process responds there, the caller is told to stop. If that process is gone, the caller is accepted.
+//! - A participating node that is contacted by its copy increments its epoch, so that its peers later reject the copy
+//!   as stale ([`on_hello_from_duplicate`]).
+//! - A node that has moved keeps probing its former address. If both processes are running, the one with the longer
+//!   *serving time* continues. That is the time since it started Raft, or zero while it has no leader.
+//!
+//! See ADR 0010.
 
 use std::{
     collections::BTreeMap,
@@ -20,33 +32,34 @@ use trellis_types::{
 
 use super::{ClusterContext, HelloError, Stage, admin::LIVE_REPORT_AGE_MAX, convert, replacement};
 
-/// How long whoever is asked may take to say who it is.
+/// How long [`probe_address`] waits for a hello response.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A node that is started elsewhere looks for so long whether it comes back where it was: longer than
-/// a supervisor waits before it starts a process again.
+/// How long a node that starts at a new address waits for the original to restart at the old one. This exceeds the
+/// restart delay of a supervisor.
 const RESTART_WAIT: Duration = Duration::from_secs(5);
 
-/// How often a node that moved looks whether it runs where it was, too.
 const FORMER_ADDRESS_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Between two looks at nodes that were doubted.
+/// The delay between two passes over the nodes whose requests were rejected.
 const VERIFY_DELAY: Duration = Duration::from_millis(50);
 
-/// How often a node that hears no leader is asked by its copy, which serves, before it gives way.
+/// How many hellos from a serving duplicate a leaderless node tolerates before it stops.
 const LEADERLESS_HELLOS_MAX: u32 = 3;
 
-/// The last copy of this node that asked.
+/// Tracks the most recent other process that sent a hello with this node's ID.
 #[derive(Debug, Default)]
 pub(crate) struct DuplicateTracker {
     boot_id: BootId,
-    /// How often it has asked since this node heard a leader.
+    /// The number of hellos from that process since this one was last seen serving.
     leaderless_hellos: u32,
 }
 
 impl DuplicateTracker {
-    /// The copy `other` asks, which has taken part for `its`. This process has for `mine`, `None` if it
-    /// has not begun; both are zero while no leader is heard. Whether this process gives way.
+    /// Records a hello from the duplicate `other`, and returns whether this process must stop.
+    ///
+    /// A serving time is zero while the process has no leader. `own_serving` is `None` if this process is not
+    /// participating.
     fn should_stop(
         &mut self,
         other: BootId,
@@ -62,8 +75,8 @@ impl DuplicateTracker {
         }
         match own_serving {
             Some(own_serving) if is_serving => other_serving > own_serving,
-            // It may have been frozen together with all others that it knows: they are about to
-            // elect a leader.
+            // This process has no leader. It may have been frozen together with its peers, so it gets time for an
+            // election.
             Some(_) => {
                 other_serving > Duration::ZERO && self.leaderless_hellos > LEADERLESS_HELLOS_MAX
             }
@@ -72,39 +85,39 @@ impl DuplicateTracker {
     }
 }
 
-/// Who is at an address where a node should be.
+/// What a probe found at an address where a node is expected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AddressProbe {
-    /// That node.
+    /// The expected node responded.
     Node {
-        /// Which process of it.
+        /// Identifies the process that responded.
         boot_id: BootId,
-        /// How long it has taken part; zero while it hears no leader.
+        /// How long that process has participated, or zero if it has no leader.
         serving_time: Duration,
     },
-    /// Somebody else.
+    /// A different node, or a node of another cluster, responded.
     OtherNode,
-    /// Nobody, and the host says so.
+    /// The host refused the connection, so no process is listening.
     Refused,
-    /// Something takes connections and does not answer: a process that hangs, or still starts.
+    /// The connection was accepted, but the hello got no response. The process may be frozen or still starting.
     Unresponsive,
-    /// No connection comes about, and nobody says why.
+    /// The connection attempt failed without being refused.
     Unreachable,
 }
 
-/// Whether a started node may say that it is the one.
+/// Whether a starting process may claim its node ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum IdClaim {
-    /// Nobody else is.
+    /// No other process with this ID was found.
     Free,
-    /// Nobody can tell yet; the text says why.
+    /// The check must be repeated. The message says why.
     Undecided(String),
-    /// The node runs at this address.
+    /// Another process with this ID is running at this address.
     Taken(String),
 }
 
-/// Decides from what was found at the addresses where the node is said to be: the one that it says
-/// itself, and the one that its log has. It has looked for `looked`.
+/// Decides whether this process may claim its node ID. `results` holds the probes of the address that it advertises and
+/// the one in its log, and `elapsed` is the time since the check started.
 pub(crate) fn decide_claim(
     own_boot_id: BootId,
     advertised: &str,
@@ -114,7 +127,7 @@ pub(crate) fn decide_claim(
     let mut vacated = None;
     for (address, results) in results {
         match results {
-            // An older version does not say who it is; this one would have.
+            // An unknown boot ID comes from an older version, so it cannot be this process.
             AddressProbe::Node { boot_id, .. }
                 if *boot_id == BootId::UNKNOWN || boot_id.conflicts_with(own_boot_id) =>
             {
@@ -126,7 +139,8 @@ pub(crate) fn decide_claim(
                      is another process of this node, stop it"
                 ));
             }
-            // Not every network leads a node's own address back to it.
+            // The node found itself. Failing to reach its own address is also harmless, because some networks do not
+            // route it back.
             AddressProbe::Node { .. } => {}
             AddressProbe::Unreachable if address == advertised => {}
             AddressProbe::OtherNode | AddressProbe::Refused | AddressProbe::Unreachable => {
@@ -143,13 +157,15 @@ pub(crate) fn decide_claim(
     }
 }
 
-/// Asks who is at `address`, where `node` should be.
+/// Sends a hello to `address`, where `node` is expected, and classifies the result. Without a response, a plain
+/// connection attempt distinguishes the causes.
 pub(crate) async fn probe_address(
     context: &ClusterContext,
     node: NodeId,
     address: &str,
 ) -> AddressProbe {
-    // Connections are kept by node: one to this very node is asked for at several addresses.
+    // Channels are cached by node ID, but this node probes its own ID at several addresses. The default ID selects a
+    // channel by address.
     let channel_key = if node == context.id() {
         NodeId::default()
     } else {
@@ -184,7 +200,7 @@ pub(crate) async fn probe_address(
     }
 }
 
-/// What a started node looks at before it says that it is the one.
+/// A starting node's check that no other process uses its ID.
 pub(crate) struct SelfCheck {
     started_at: Instant,
 }
@@ -196,12 +212,12 @@ impl SelfCheck {
         }
     }
 
-    /// Looks around once.
+    /// Probes the node's advertised address and the one in its log, once.
     pub(crate) async fn run(&self, context: &ClusterContext) -> IdClaim {
         let (own_id, advertised) = (context.id(), context.address.as_str());
         let recorded = context.membership().members.remove(&own_id);
         let Some(recorded) = recorded.map(|member| member.address) else {
-            // Without a log entry there is nothing to be copied.
+            // The log does not list this node yet, so there is no membership that a copy could take over.
             return IdClaim::Free;
         };
         let (at_advertised, at_recorded) =
@@ -224,10 +240,11 @@ impl SelfCheck {
     }
 }
 
-/// Looks who is `node`, where it is known to be: that process counts from now on.
+/// Probes `node` at its known address. If it responds, the boot ID in the response becomes the accepted one.
 async fn verify_boot_id(context: &ClusterContext, node: NodeId) -> AddressProbe {
     if !context.verifying.lock().insert(node) {
-        // Whoever is asked may ask back before it answers.
+        // A probe of this node is already in progress. The probed node may probe back before it responds, and this ends
+        // the recursion.
         return AddressProbe::Unresponsive;
     }
     let probe = probe_and_accept(context, node).await;
@@ -238,8 +255,8 @@ async fn verify_boot_id(context: &ClusterContext, node: NodeId) -> AddressProbe 
 async fn probe_and_accept(context: &ClusterContext, node: NodeId) -> AddressProbe {
     let consensus = context.consensus.get();
     let Some(address) = consensus.and_then(|consensus| consensus.address_of(node)) else {
-        // One of the two nodes is still joining, so there is no address to check. If the first process kept
-        // counting, a restart would lock the node out for ever. Members that know it still detect a copy.
+        // One of the two nodes is still joining, so there is no address to probe. Forget the accepted boot ID, or a
+        // restart would lock the node out permanently. Members that know its address still detect a duplicate.
         context
             .peer_identity()
             .boot_ids()
@@ -251,7 +268,7 @@ async fn probe_and_accept(context: &ClusterContext, node: NodeId) -> AddressProb
             context.peer_identity().boot_ids().accept(node, boot_id);
             probe
         }
-        // It may still reach this node.
+        // The node was in contact recently, so the partition may be in one direction only.
         AddressProbe::Unreachable if has_recent_contact(context, node) => {
             AddressProbe::Unresponsive
         }
@@ -259,7 +276,7 @@ async fn probe_and_accept(context: &ClusterContext, node: NodeId) -> AddressProb
     }
 }
 
-/// Whether the node was heard a moment ago, whoever can reach it now.
+/// Whether `node` has recently answered this leader's pings or sent a report, even if it cannot be reached now.
 fn has_recent_contact(context: &ClusterContext, node: NodeId) -> bool {
     let is_leader = context.leader_term().is_some();
     let is_live =
@@ -270,8 +287,10 @@ fn has_recent_contact(context: &ClusterContext, node: NodeId) -> bool {
             .has_report_within(node, LIVE_REPORT_AGE_MAX)
 }
 
-/// Who counts as the asker's node instead of the asker, which says that it is at `says`; nothing
-/// while it does not say.
+/// Checks the sender of a hello. Returns the other process that is accepted under the caller's node ID, if there is
+/// one.
+///
+/// `advertised` is the caller's address. A caller with a log leaves it empty until it has passed its [`SelfCheck`].
 pub(crate) async fn find_duplicate(
     context: &Arc<ClusterContext>,
     caller: NodeId,
@@ -283,7 +302,8 @@ pub(crate) async fn find_duplicate(
     let elsewhere = !advertised.is_empty() && advertised != address;
     let accepted = boot_ids.get(caller);
     if boot_id.conflicts_with(accepted) || (elsewhere && accepted != boot_id) {
-        // It goes on if the asker has no patience, and its next question is answered at once.
+        // A separate task finishes the probe even if the caller times out, so that its next hello can be answered at
+        // once.
         let (context, node) = (context.clone(), caller);
         let verification = tokio::spawn(async move { verify_boot_id(&context, node).await });
         let unresponsive = match verification.await.unwrap_or(AddressProbe::Unresponsive) {
@@ -291,7 +311,7 @@ pub(crate) async fn find_duplicate(
                 boot_id: found_boot_id,
                 ..
             } if boot_id == found_boot_id => None,
-            // An older version does not say who it is, and may have two addresses.
+            // An older version sends no boot ID, so this may be the caller itself under a second address.
             AddressProbe::Node {
                 boot_id: found_boot_id,
                 ..
@@ -307,14 +327,15 @@ pub(crate) async fn find_duplicate(
             });
         }
     }
-    // Only who has looked itself says where it is.
+    // An empty address means that the caller has not passed its self-check, so its boot ID is not accepted yet.
     if !advertised.is_empty() {
         boot_ids.accept(caller, boot_id);
     }
     None
 }
 
-/// Another process says that it is this very node. The one that has taken part for longer stays.
+/// Handles a hello that carries this node's own ID. If it comes from another process that has served for longer, this
+/// one stops.
 pub(crate) async fn on_hello_from_duplicate(
     context: &Arc<ClusterContext>,
     request: &pb::HelloRequest,
@@ -346,8 +367,8 @@ pub(crate) async fn on_hello_from_duplicate(
         address = request.address,
         "a process was started from a copy of this node's data directory; it is ignored and has been told to stop"
     );
-    // The others hear of this run, and the copy does not have it: it can't come back while this
-    // node is away.
+    // The peers learn the new epoch, which the copy's directory lacks. They then reject the copy as stale, even while
+    // this node is down.
     let identity = context.identity.clone();
     if let Err(error) = blocking(move || identity.next_epoch()).await {
         warn!(%error, "cannot increment the run counter");
@@ -361,7 +382,7 @@ pub(crate) fn duplicate_error(context: &ClusterContext, address: &str) -> HelloE
     }
 }
 
-/// A node that takes part at another address than its log has remembers the old one.
+/// If this node's address differs from the one in its log, stores the old one for [`probe_former_address`].
 pub(crate) async fn record_move(context: &ClusterContext) {
     let recorded = context.membership().members.remove(&context.id());
     let Some(former) = recorded.map(|member| member.address) else {
@@ -384,8 +405,7 @@ async fn store_former_address(context: &ClusterContext, address: Option<String>)
     }
 }
 
-/// While the node takes part: looks at nodes whose requests were refused, and at the address that it
-/// has left. Never returns.
+/// Verifies the boot IDs of nodes whose requests were rejected, and probes this node's former address. Never returns.
 pub(crate) async fn watch_duplicates(context: Arc<ClusterContext>) {
     tokio::join!(
         verify_rejected_nodes(&context),
@@ -407,6 +427,7 @@ async fn verify_rejected_nodes(context: &ClusterContext) {
     }
 }
 
+/// Stops this process if a duplicate that has served for longer is running at the node's former address.
 async fn probe_former_address(context: &ClusterContext) {
     let mut ticks = interval(FORMER_ADDRESS_PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -424,7 +445,7 @@ async fn probe_former_address(context: &ClusterContext) {
             {
                 context.stop(duplicate_error(context, &former).into());
             }
-            // The address is another node's now.
+            // The address now belongs to another node, so stop probing it.
             AddressProbe::OtherNode => store_former_address(context, None).await,
             _ => {}
         }

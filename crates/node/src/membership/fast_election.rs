@@ -1,3 +1,13 @@
+//! Replaces a crashed leader without waiting for its leader lease and an election timeout.
+//!
+//! Every follower keeps an idle `Lifeline` stream open to the leader. If the stream breaks and a new connection is
+//! refused, the leader's host is up but its process is gone. The follower then polls the other voters. If a majority
+//! agrees that the leader is gone, the fit voter among them with the longest log campaigns at once. Each follower runs
+//! this on its own, and campaigns only if it is that voter, at most once per term.
+//!
+//! A false suspicion costs an election but is safe, because reads do not rely on the leader lease. If the leader's
+//! whole machine is unreachable, no connection is refused and the normal election takes place. See design 14.2.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -13,39 +23,41 @@ use trellis_types::NodeId;
 
 use super::ClusterContext;
 
-/// How long the others may take to look at the leader themselves.
+/// How long a voter may take to check the leader itself and respond to a poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Rounds of questions for one leader: the one who should stand may itself be gone.
+/// The number of polls in one attempt. They are repeated because the voter that should campaign may fail too.
 const POLL_ROUNDS_MAX: u32 = 10;
 
-/// Between two rounds, and between two attempts to hold on to the leader.
+/// The delay between two polls, and between two attempts to open the lifeline.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What a voter says of a leader whose process may be gone.
+/// A voter's response to a poll about a suspected leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaderOpinion {
-    /// It finds it gone, too.
+    /// Whether the voter also considers the leader gone.
     pub(crate) leader_gone: bool,
-    /// It would lead.
+    /// Whether the voter is fit to become the leader.
     pub(crate) can_lead: bool,
-    /// The end of its log.
+    /// The last entry in the voter's log.
     pub(crate) last_log: Option<Position>,
 }
 
-/// Who stands in for a leader whose process is gone.
+/// What a follower does after polling the other voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ElectionDecision {
-    /// This node, at once.
+    /// This node campaigns at once.
     Campaign,
-    /// That one, which has more of the log or, of equals, the greater id.
+    /// The given voter should campaign, because it has a longer log, or an equal log and a higher ID, or because this
+    /// node is unfit.
     Defer(NodeId),
-    /// Too few find it gone, or nobody would lead: the usual election will tell.
+    /// No majority considers the leader gone, or none of that majority is fit to lead. A later poll or the normal
+    /// election decides.
     Undecided,
 }
 
-/// Who stands: of a majority, this node included, that finds the leader gone, the willing one with
-/// the greatest (last log id, node id). Source: design 14.
+/// Chooses who campaigns. The voters that consider the leader gone, including this node, must be a majority. Among
+/// those that can lead, the one with the highest (last log ID, node ID) is chosen. See design 14.
 pub(crate) fn choose_candidate(
     own_id: NodeId,
     own: LeaderOpinion,
@@ -73,10 +85,8 @@ pub(crate) fn choose_candidate(
     }
 }
 
-/// Holds on to each leader; when the hold breaks and a new connection is refused, sees to it that
-/// somebody stands at once instead of waiting for the lease to run out. Never returns.
-///
-/// Wrong suspicion does no harm: reads never rest on leases.
+/// Keeps a lifeline open to the current leader. When it breaks and a new connection is refused, runs a fast election.
+/// Returns when consensus stops.
 pub(crate) async fn watch_leader(context: Arc<ClusterContext>, consensus: Consensus) {
     let mut role = consensus.role();
     let mut campaigned_term = 0;
@@ -107,7 +117,7 @@ pub(crate) async fn watch_leader(context: Arc<ClusterContext>, consensus: Consen
     }
 }
 
-/// Returns when the connection to the member is broken or can't be made.
+/// Returns when the lifeline to `member` breaks or cannot be opened.
 async fn wait_for_disconnect(context: &ClusterContext, member: &Member) {
     let call = async {
         let mut peer =
@@ -122,8 +132,8 @@ async fn wait_for_disconnect(context: &ClusterContext, member: &Member) {
     }
 }
 
-/// Asks around until somebody leads, this node has stood, or it stays doubtful. `true` if there is
-/// nothing left to do in this term.
+/// Polls the other voters up to [`POLL_ROUNDS_MAX`] times. Returns `true` if this node has campaigned, or is no longer
+/// a follower in `term`.
 async fn run_fast_election(
     context: &ClusterContext,
     consensus: &Consensus,
@@ -176,7 +186,7 @@ async fn run_fast_election(
         };
         match choose_candidate(context.id(), own, &membership, &opinions) {
             ElectionDecision::Campaign => {
-                // Once per term, whatever becomes of it.
+                // Campaign at most once per term, whatever the outcome.
                 *campaigned_term = term;
                 info!(term, "starting an election to replace the leader");
                 if let Err(error) = consensus.campaign_now().await {
@@ -190,7 +200,8 @@ async fn run_fast_election(
     false
 }
 
-/// What this node says when it is asked.
+/// Responds to a poll. This node agrees that `leader` is gone if it follows that leader in `term`, and the leader
+/// refuses a connection or has been silent.
 pub(crate) async fn answer_poll(
     context: &ClusterContext,
     leader: NodeId,
@@ -252,7 +263,7 @@ mod tests {
         }
     }
 
-    /// Node 1 of five led; `me` asks the others.
+    /// Decides for node `own_id` in a cluster of five voters, whose leader was node 1.
     fn decide(
         own_id: u64,
         own: LeaderOpinion,

@@ -1,3 +1,16 @@
+//! Decides, from the responses to its hellos, whether a starting node may participate in Raft. This module does no I/O.
+//!
+//! Raft assumes that a node never forgets a vote or an acknowledged entry. A node that starts from an old copy of its
+//! data directory breaks that assumption, and could lose committed jobs. Its peers therefore remember its
+//! [`DurableProgress`], and return it in their hello responses. The node stops if any response is ahead of its own
+//! disk, says that it was removed, or names another running process with its ID.
+//!
+//! Otherwise the node may proceed once the leader has responded, because the leader has the latest information. If
+//! there is no leader, it needs a majority of voters that have no leader either, and counts itself if it is a voter.
+//!
+//! Peers keep the term and index only in memory, so after a restart of all nodes only the epoch, which is in the log,
+//! can reveal a stale copy. See design 12.5.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -10,91 +23,90 @@ use trellis_types::{
     seeded::{Bug, planted},
 };
 
-/// What a node's own disk says of it, before it takes part in anything.
+/// What this node's disk and configuration say about it, for comparison with the hello responses.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalProgress {
-    /// Its id.
     pub id: NodeId,
-    /// Its name.
     pub name: String,
-    /// The last run it used, not raised for this start.
+    /// The last epoch that the node used. It has not been incremented for this start yet.
     pub epoch: Epoch,
-    /// The highest term that it has acknowledged.
+    /// The highest term that the node has acknowledged.
     pub term: u64,
-    /// The last index in its log.
+    /// The last index in the node's log.
     pub flushed: u64,
-    /// The newest membership in its log; empty if it has no log entry.
+    /// The latest membership in the node's log. It is empty if the log is.
     pub membership: Membership,
-    /// The cluster that it is bound to.
+    /// The cluster that the node is bound to.
     pub cluster: ClusterId,
-    /// Who forms the cluster, while no membership is known to anybody.
+    /// The names of the initial members, which count toward the majority while no node has a membership.
     pub initial_voters: BTreeSet<String>,
 }
 
-/// What others know of a node: what its disk must hold at least.
+/// The progress that a node's peers have observed. Its disk must hold at least this much.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DurableProgress {
-    /// Its highest run.
+    /// The node's highest epoch.
     pub epoch: Epoch,
-    /// The highest term that it acknowledged.
+    /// The highest term that the node has acknowledged.
     pub term: u64,
-    /// The last committed index that it acknowledged in that term.
+    /// The highest committed index that the node has synced to its disk.
     pub flushed: u64,
 }
 
-/// One node's answer to a hello. It comes from disk and table and needs no vote.
+/// A peer's response to a hello. A peer can respond without a leader or quorum.
 #[derive(Clone, Debug)]
 pub(crate) struct HelloResponse {
-    /// Who answered.
+    /// The responder's ID.
     pub from: NodeId,
-    /// Its name.
+    /// The responder's name.
     pub name: String,
-    /// The cluster that it is bound to, if any.
+    /// The cluster that the responder is bound to, if any.
     pub cluster: Option<ClusterId>,
-    /// Whether it has a log entry, and so is part of a cluster that exists.
+    /// Whether the responder has a log entry, which means that its cluster exists.
     pub has_log: bool,
-    /// Whether it leads and a majority acknowledges it.
+    /// Whether the responder is the leader, and a majority has recently acknowledged it.
     pub is_leader: bool,
-    /// The leader that it hears, itself included; `None` if it hears none.
+    /// The leader that the responder is in contact with, which may be the responder itself.
     pub leader: Option<NodeId>,
-    /// Its newest membership.
+    /// The latest membership in the responder's log.
     pub membership: Membership,
-    /// What it knows of the asker.
+    /// What the responder knows of the caller's progress.
     pub caller_progress: DurableProgress,
-    /// Whether the asker's id was removed from the cluster for ever.
+    /// Whether the caller's ID has been permanently removed from the cluster.
     pub removed: bool,
-    /// Another process counts as the asker's node.
+    /// Set if the responder accepts another process under the caller's node ID.
     pub duplicate: Option<DuplicateNode>,
-    /// Whom it takes in without being told to, by name.
+    /// The names of the initial members that a restored cluster is still waiting for. They may join without an
+    /// invitation.
     pub awaited_members: Vec<String>,
 }
 
-/// Another process of a node.
+/// Another process that uses the same node ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DuplicateNode {
-    /// Where it is.
+    /// The peer address of that process.
     pub address: String,
-    /// Nobody can tell whether it is still there.
+    /// The process did not respond to a probe but may still be running, so the caller must wait.
     pub unresponsive: bool,
 }
 
-/// What a started node may do.
+/// The outcome of one round of hellos.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum HelloDecision {
-    /// Ask again; the text says who is waited for and why.
+    /// Repeat the round. The message says what the node is waiting for.
     Wait(String),
-    /// Take part in Raft.
+    /// Start Raft.
     Participate(ParticipateReason),
-    /// Never take part with this folder.
+    /// The node must not participate with this data directory.
     Stop(HelloError),
 }
 
-/// Why a node may take part.
+/// Why a node may participate in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ParticipateReason {
-    /// The leader answered.
+    /// The leader responded, and lists this node as a member.
     LeaderResponded(NodeId),
-    /// A majority answered, and none of it hears a leader.
+    /// A majority of voters responded, and none of that majority has a leader.
     LeaderlessMajority,
 }
 
@@ -109,73 +121,71 @@ impl fmt::Display for ParticipateReason {
     }
 }
 
-/// Why a node must not take part.
+/// Why a node must not participate in its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
-    /// The id is out of the cluster.
+    /// The node has been removed from the cluster.
     #[error(
         "node {id} was removed from the cluster (reported by {reported_by}) and its ID cannot be reused; to join as a new \
          node, start with an empty data directory (docs/errors/removed-node.md)"
     )]
     Removed {
-        /// This node.
+        /// This node's ID.
         id: NodeId,
-        /// Who says so.
+        /// The name or address of the peer that reported the removal.
         reported_by: String,
     },
-    /// The folder is older than what others have seen of this node.
+    /// The data directory is behind what a peer has observed of this node.
     #[error(
         "this data directory is an outdated copy: it has {counter} {local}, but {reported_by} has seen {observed} from node {id}; \
          using it could lose acknowledged jobs; start with an empty data directory to join as a new node \
          (docs/errors/stale-folder.md)"
     )]
     Stale {
-        /// This node.
+        /// This node's ID.
         id: NodeId,
-        /// Which figure gives it away.
+        /// The counter that is behind: the epoch (called "run" in the message), the term or the log index.
         counter: &'static str,
-        /// What the folder holds.
+        /// The counter's value in the data directory.
         local: u64,
-        /// What others have seen.
+        /// The value that the peer has observed.
         observed: u64,
-        /// Who has seen it.
+        /// The name of that peer.
         reported_by: String,
     },
-    /// The cluster is over.
+    /// A restored or recovered cluster has replaced this node's cluster.
     #[error(
         "cluster {old} has been replaced: {reported_by} now serves cluster {new}, which was restored from a backup or \
          recovered from one node; to join it, start this node with an empty data directory; to recover the jobs in \
          this directory, see docs/errors/succeeded.md"
     )]
     ClusterReplaced {
-        /// Which.
+        /// This node's cluster.
         old: ClusterId,
-        /// What took its place.
+        /// The cluster that replaced it.
         new: ClusterId,
-        /// Who says so.
+        /// The name and address of the new cluster's node that responded.
         reported_by: String,
     },
-    /// Another process is this node.
+    /// Another process is running with this node's ID.
     #[error(
         "node {id} is already running at {address}, and this data directory is a copy of its directory; stop this \
          process and give it an empty data directory, or create a separate cluster from the copies with `trellis \
          member unbind --new-cluster` (docs/errors/copied-folder.md)"
     )]
     Duplicate {
-        /// Which.
+        /// This node's ID.
         id: NodeId,
-        /// Where it runs.
+        /// The peer address of the other process.
         address: String,
     },
 }
 
-/// Whether a started node may take part in Raft.
+/// Decides whether a starting node may participate in Raft.
 ///
-/// It may once the leader has answered, or a majority including itself of whom none hears a
-/// leader: among them is whoever has seen the newest of this node. A learner counts for no
-/// majority. Answers of another cluster count for nothing.
-///
-/// Source: design 12.5.
+/// It may once the leader has responded, or a majority of voters without a leader, counting this node. Leaders
+/// distribute each member's progress to all nodes, so those peers can detect a stale copy too. Learners do not count
+/// toward the majority, and responses from another cluster are ignored. See design 12.5.
 pub(crate) fn decide_hello(
     local: &LocalProgress,
     responses: &BTreeMap<NodeId, HelloResponse>,
@@ -240,7 +250,7 @@ pub(crate) fn decide_hello(
     })
 }
 
-/// Why this node must not take part, as one answer says.
+/// Returns the error if `response` shows that this node was removed, is a duplicate, or has a stale data directory.
 pub(crate) fn stop_reason(local: &LocalProgress, response: &HelloResponse) -> Option<HelloError> {
     let reported_by = response.name.clone();
     if response.removed {
@@ -285,7 +295,8 @@ pub(crate) fn stop_reason(local: &LocalProgress, response: &HelloResponse) -> Op
     None
 }
 
-/// The names that are missing to a majority of every voter set; `None` if there is one.
+/// Returns `None` if this node and the `leaderless` peers are a majority of every voter set. Otherwise lists the voters
+/// that are missing.
 fn missing_voters(
     local: &LocalProgress,
     membership: &Membership,
@@ -311,7 +322,7 @@ fn missing_voters(
     })
 }
 
-/// The same over the initial members' names, while the cluster has no membership yet.
+/// Like [`missing_voters`], but counts the names of the initial members, because no membership exists yet.
 fn missing_initial_voters(
     local: &LocalProgress,
     leaderless: &BTreeSet<NodeId>,
@@ -322,7 +333,7 @@ fn missing_initial_voters(
         .filter_map(|id| responses.get(id))
         .map(|response| response.name.as_str())
         .collect();
-    // Its own voice counts, if it is one of them.
+    // This node counts too, if it is an initial member.
     let has_responded = |name: &&String| responded.contains(name.as_str()) || **name == local.name;
     let count = local.initial_voters.iter().filter(has_responded).count();
     (count <= local.initial_voters.len() / 2).then(|| {

@@ -1,78 +1,101 @@
+//! The leader's decisions about membership, as pure functions of a [`ClusterView`].
+//!
+//! A node first joins as a learner ([`ClusterView::check_join`]). The leader then calls [`next_step`] repeatedly and
+//! carries out one step at a time, until the learner is a voter. No plan is stored: each step follows from the current
+//! view, so a new leader continues an interrupted change.
+//!
+//! A member is *dead* if it is not live and has no open incarnation, so that it cannot be serving clients. A learner
+//! with the name of a dead voter is that voter's *replacement*. One joint change promotes the replacement and removes
+//! the dead voter, so the number of voters stays the same.
+//!
+//! Invariants:
+//! - A name is given to a new ID only if every member with that name is dead.
+//! - A learner is promoted only if it is live, has caught up and is not quarantined. The other voters must be live too,
+//!   with the exception below.
+//! - New nodes join one at a time. A replacement does not wait for another learner, nor for a dead voter whose own
+//!   replacement is ready, because either would deadlock (ADR 0006).
+//! - A voter is not removed merely because it is unreachable.
+//!
+//! See design 12.4.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_consensus::{Member, Membership};
 use trellis_types::NodeId;
 
-/// Entries that a learner may still lack when it becomes a voter: about what a commit round of a
-/// busy cluster holds, so that the change does not make the majority wait for it.
+/// The number of entries that a learner may lack when it is promoted. This is about one commit round of a busy cluster,
+/// so the new voter does not delay commits.
 pub(super) const PROMOTION_LAG_MAX: u64 = 64;
 
-/// What the leader sees of one member.
+/// The leader's view of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberView {
-    /// Heard within the presence bound; always true for the leader itself.
+    /// Whether the member answers the leader's pings or, for a learner, sends reports. Always true for the leader
+    /// itself.
     pub live: bool,
-    /// It acknowledges what Raft sends it.
+    /// Whether the member has recently acknowledged a Raft message.
     pub acknowledges: bool,
-    /// Whether it has an open origin, as the machine says.
+    /// Whether the state machine has an open incarnation for the member, which may then still be serving clients.
     pub has_open_incarnation: bool,
-    /// Entries that it lacks of the leader's log; `None` if not known.
+    /// The number of entries by which the member trails the leader's log, if known.
     pub lag: Option<u64>,
-    /// The feature level that its binary understands; `None` if it has not told yet.
+    /// The highest feature level that the member's binary supports, if it has reported one.
     pub level: Option<u32>,
-    /// The peer address that its configuration names now; `None` if it has not told yet.
+    /// The peer address in the member's current configuration, if it has reported one.
     pub address: Option<String>,
-    /// Its state is not relied upon: it must not lead, and a learner must not become a voter.
+    /// Whether the member is quarantined. It must then not become the leader or be promoted.
     pub quarantined: bool,
 }
 
-/// What the leader decides membership from: a value, so that it can be tried out.
+/// The inputs of the leader's membership decisions. It is a plain value, so that tests can construct one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterView {
-    /// The leader itself.
+    /// The ID of this node, which is the leader.
     pub leader: NodeId,
-    /// The newest membership.
+    /// The latest membership in the log, committed or not.
     pub membership: Membership,
-    /// By member; missing means that nothing is known.
+    /// Nothing is known about a member that has no entry here.
     pub member_views: BTreeMap<NodeId, MemberView>,
     /// The replicated feature level.
     pub level: u32,
-    /// The level that somebody waits for, or that has been understood by all for long enough.
+    /// The highest feature level that a node has requested, or that all members have supported for long enough. 0 if
+    /// there is none.
     pub target_level: u32,
-    /// Ids with a row of origins in the machine that are not retired.
+    /// The IDs of the nodes that have had an incarnation and are not retired. Those that are no longer members still
+    /// need to be retired.
     pub unretired: BTreeSet<NodeId>,
 }
 
-/// The next single step towards an orderly membership.
+/// One step that the leader takes to bring the membership up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MembershipStep {
-    /// A change stopped half-way: complete it.
+    /// Complete a joint configuration that an interrupted change has left.
     FinishJoint,
-    /// The node is no member any more: record its id as never to be used again.
+    /// Record that the ID of a former member must never be used again.
     Retire(NodeId),
-    /// The member's configuration names another peer address than the membership.
+    /// Record the member's new peer address.
     UpdateAddress(Member),
-    /// The learner takes the place of the dead id that has its name.
+    /// Promote a learner and remove the dead voter with the same name, in one joint change.
     Replace {
-        /// Who goes.
+        /// The voter to remove.
         dead: NodeId,
-        /// Who comes.
+        /// The learner to promote.
         new: NodeId,
     },
-    /// The learner becomes a voter.
+    /// Promote the learner to voter.
     Promote(NodeId),
-    /// An older learner of the same name will never catch up: a newer one took its name.
+    /// Remove a dead learner whose name a newer learner has taken.
     RemoveLearner(NodeId),
-    /// This level is due and every member understands it: raise it.
+    /// Raise the feature level to this one, which every member supports.
     RaiseLevel(u32),
-    /// Nothing to do now; the texts say which learner waits for what.
+    /// There is nothing to do now. Each message says why a learner cannot be promoted yet.
     Idle(Vec<String>),
 }
 
-/// The one thing to do next; the caller does it, looks again, and so never does two at a time.
+/// Returns the next step. The caller completes it before it asks again, so changes do not overlap.
 ///
-/// Raising the feature level comes only when no member is on its way, so that it and membership
-/// change exclude each other. Source: design 12 and 13.
+/// The feature level rises only while there is no learner, so that it does not change during a membership change. See
+/// design 12 and 13.
 pub(crate) fn next_step(cluster_view: &ClusterView) -> MembershipStep {
     let membership = &cluster_view.membership;
     if membership.voters.len() > 1 {
@@ -120,62 +143,59 @@ pub(crate) fn next_step(cluster_view: &ClusterView) -> MembershipStep {
     MembershipStep::Idle(waiting)
 }
 
-/// Why a membership change is not made. The text says what to do.
+/// Why the leader refuses a membership change. The message tells the operator what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// No such member.
     #[error("no member has the name or ID {0:?}; see `trellis member list`")]
     UnknownMember(String),
-    /// One newcomer at a time.
+    /// The named node is still a learner, and new nodes join one at a time.
     #[error("{0} is still joining the cluster: wait for it, or remove it first")]
     JoinInProgress(String),
-    /// The name is taken by a living node.
+    /// A member with the same name may still be alive.
     #[error(
         "the name {name:?} belongs to node {owner}, which is running or whose lease has not expired yet; wait, or \
          give the new node a different name"
     )]
     NameTaken {
-        /// The name.
         name: String,
-        /// Who has it.
+        /// The member that has the name.
         owner: NodeId,
     },
-    /// The id was removed.
+    /// The ID belongs to a node that was removed.
     #[error(
         "node {0} was removed from the cluster and its ID cannot be reused; start it with an empty data directory"
     )]
     Retired(NodeId),
-    /// Its binary is too old.
+    /// The joining node's binary does not support the cluster's feature level.
     #[error(
         "the cluster uses feature level {cluster}, but node {node} supports only level {supported}; upgrade that node"
     )]
     TooOld {
-        /// Which.
         node: NodeId,
-        /// What it understands.
+        /// The highest feature level that the node supports.
         supported: u32,
-        /// What is in use.
+        /// The cluster's feature level.
         cluster: u32,
     },
-    /// Nobody would be left.
+    /// The removal would leave no voter.
     #[error("{0} is the only voter and cannot be removed")]
     LastVoter(String),
-    /// Those who stay could not go on.
+    /// After the removal, the live voters would not be a majority.
     #[error(
         "without {name}, the cluster would need {needed} of its {remaining} voters, but only {reachable} are reachable; \
          restart the others first"
     )]
     NoMajority {
-        /// Who was to go.
+        /// The name of the member to remove.
         name: String,
-        /// The majority of those who stay.
+        /// The size of a majority of the remaining voters.
         needed: usize,
-        /// Those who stay.
+        /// The number of remaining voters.
         remaining: usize,
-        /// How many of them are present.
+        /// The number of remaining voters that are live.
         reachable: usize,
     },
-    /// It works, but the next fault would stop it.
+    /// The removal would leave two voters, and the failure of either would stop the cluster.
     #[error(
         "removing {0} would leave two voters, which tolerate no failure; pass `--force` if you are scaling down to \
          one node"
@@ -183,21 +203,18 @@ pub enum MembershipError {
     NoFaultTolerance(String),
 }
 
-/// The member of that name or id. Of two with one name the voter is meant: the other is on its way to replace it.
+/// Finds a member by name or ID. If a voter and its replacement share the name, this returns the voter.
 pub(crate) fn find_member<'a>(membership: &'a Membership, name_or_id: &str) -> Option<&'a Member> {
     let members = membership.members.values();
     let found = members
         .filter(|candidate| candidate.name == name_or_id || candidate.id.to_string() == name_or_id);
-    // Of several that don't vote the first.
+    // If only learners match, this picks the one with the lowest ID.
     found.min_by_key(|member| !membership.is_voter(member.id))
 }
 
 impl ClusterView {
-    /// A newcomer asks to be taken in as a learner. `Ok(true)`: it is a member already.
-    ///
-    /// # Errors
-    ///
-    /// Why not, or why not yet.
+    /// Checks whether `candidate`, whose binary supports the feature level `level`, may be added as a learner. Returns
+    /// `Ok(true)` if it is already a member.
     pub(crate) fn check_join(
         &self,
         candidate: &Member,
@@ -228,8 +245,8 @@ impl ClusterView {
             }
             replaces |= self.is_voter(member.id);
         }
-        // A second newcomer has to wait, unless the first is its own former self. One that replaces
-        // a voter does not: the first is waiting for that voter.
+        // A new node waits while a learner with another name exists. A replacement for a voter does not wait, because
+        // that learner may itself be waiting for the dead voter.
         let mut others = self.membership.members.values();
         let joining =
             others.find(|member| !self.is_voter(member.id) && member.name != candidate.name);
@@ -241,22 +258,14 @@ impl ClusterView {
         }
     }
 
-    /// Finds a member by name or by its sixteen-digit id.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeRefusal::Unknown`].
+    /// Finds a member by name, or by its ID in sixteen hexadecimal digits.
     pub(crate) fn find_member(&self, name_or_id: &str) -> Result<Member, MembershipError> {
         find_member(&self.membership, name_or_id)
             .cloned()
             .ok_or_else(|| MembershipError::UnknownMember(name_or_id.to_owned()))
     }
 
-    /// Whether a member may be removed by hand.
-    ///
-    /// # Errors
-    ///
-    /// Why not, and what to do first.
+    /// Checks whether an operator may remove `member`. `force` allows a removal that leaves two voters.
     pub(crate) fn check_remove(&self, member: &Member, force: bool) -> Result<(), MembershipError> {
         let name = member.name.clone();
         for voters in &self.membership.voters {
@@ -278,7 +287,7 @@ impl ClusterView {
                     reachable,
                 });
             }
-            // One that is away bears no fault for anybody: without it there is no less to lose.
+            // Removing an unreachable voter needs no `force`: the cluster already tolerates no further failure.
             if remaining.len() == 2 && self.is_live(member.id) && !force {
                 return Err(MembershipError::NoFaultTolerance(name));
             }
@@ -286,7 +295,8 @@ impl ClusterView {
         Ok(())
     }
 
-    /// The voter to lead next: the most advanced one that follows, or `wanted` alone.
+    /// Chooses the target of a leadership transfer: the voter with the least lag, or `requested` if given. The target
+    /// must acknowledge Raft messages and must not be quarantined.
     pub(crate) fn transferee(&self, requested: Option<NodeId>) -> Option<NodeId> {
         let voters = self.membership.voters.last()?;
         voters
@@ -302,9 +312,11 @@ impl ClusterView {
         self.member_views.get(&id).cloned().unwrap_or_default()
     }
 
+    /// Returns the member with its reported address, if that address is not in the membership yet.
     fn with_new_address(&self, member: &Member) -> Option<Member> {
         let address = self.member_views.get(&member.id)?.address.clone()?;
-        // Of two that claim one address the later must be a mistake.
+        // An address that is already in the membership is either unchanged, or belongs to another member and must be a
+        // mistake.
         let mut others = self.membership.members.values();
         let taken = others.any(|other| other.address == address);
         (!taken).then(|| Member {
@@ -321,7 +333,7 @@ impl ClusterView {
         self.membership.is_voter(id)
     }
 
-    /// Whether the voter is dead and a learner of its name could take its place right now.
+    /// Whether `voter` is dead, and a learner with its name is live, has caught up and is not quarantined.
     fn has_ready_replacement(&self, voter: NodeId) -> bool {
         let Some(dead) = self.membership.members.get(&voter) else {
             return false;
@@ -337,12 +349,13 @@ impl ClusterView {
                 .any(|other| other.name == dead.name && !self.is_voter(other.id) && is_ready(other))
     }
 
-    /// Present, or its origin is not over yet: it may still be serving clients.
+    /// Whether the member is live or still has an open incarnation, and so may be serving clients. Otherwise it is
+    /// dead.
     fn may_be_alive(&self, id: NodeId) -> bool {
         self.is_live(id) || self.member_view(id).has_open_incarnation
     }
 
-    /// Whether the learner may become a voter now, and in whose place; or what it waits for.
+    /// Returns the step that makes `learner` a voter, or a message that says what it is waiting for.
     fn promotion_step(
         &self,
         learner: &Member,
@@ -376,7 +389,8 @@ impl ClusterView {
                 "{name} ({id}) is waiting for the sessions of node {dead} to expire"
             ));
         }
-        // Of several who replace dead voters none waits for the dead of another: it would never come.
+        // A replacement does not wait for another dead voter whose own replacement is ready. Otherwise the two
+        // replacements would wait for each other.
         let is_being_replaced = |voter| dead.is_some() && self.has_ready_replacement(voter);
         let unreachable: Vec<String> = voters
             .iter()
@@ -401,8 +415,9 @@ impl ClusterView {
         })
     }
 
-    /// The level to rise to now. A new cluster begins with the newest that all members understand;
-    /// one that was upgraded keeps its level, and with it the way back, until the next one is due.
+    /// Returns the feature level to raise the cluster to, if any. A new cluster, at level 0, takes the highest that all
+    /// members support. An upgraded cluster rises only as far as `target_level`, so that until then a downgrade remains
+    /// possible.
     fn next_level(&self) -> Option<u32> {
         let common = self.common_level()?;
         let next = match self.level {
@@ -412,7 +427,7 @@ impl ClusterView {
         (next > self.level).then_some(next)
     }
 
-    /// The highest level that every member understands; `None` while one has not told.
+    /// The highest feature level that every member supports, or `None` if a member has not reported its level.
     fn common_level(&self) -> Option<u32> {
         let levels = self
             .membership

@@ -1,5 +1,6 @@
-//! Identity and disk without a disk: for tests and simulations. What is bound or raised survives
-//! a node's crash as long as the value lives, as on a disk that syncs.
+//! In-memory implementations of [`Identity`] and [`Disk`], for tests and simulations.
+//!
+//! The values outlive a simulated crash of their node, as synced data on a real disk would.
 
 use std::{
     io,
@@ -14,7 +15,7 @@ use trellis_types::{Epoch, NodeId};
 use super::{Disk, Identity};
 use crate::upkeep::DiskSpace;
 
-/// An identity in memory.
+/// An [`Identity`] that is stored in memory.
 #[derive(Debug)]
 pub struct MemoryIdentity {
     node: NodeId,
@@ -31,7 +32,7 @@ struct MemoryRecord {
 }
 
 impl MemoryIdentity {
-    /// A node that has never started.
+    /// Creates the identity of a node that has never started.
     pub fn new(node: NodeId) -> Self {
         Self {
             node,
@@ -39,14 +40,14 @@ impl MemoryIdentity {
         }
     }
 
-    /// The first node of a restored cluster, which admits the other initial members.
+    /// Creates the identity of a restored cluster's first node, which awaits the other initial members.
     pub fn restored(node: NodeId) -> Self {
         let identity = Self::new(node);
         identity.record.lock().awaits_initial_members = true;
         identity
     }
 
-    /// As an older copy of the folder would have it.
+    /// Returns an independent copy, like a copy of the data directory made at this moment.
     pub fn copy(&self) -> Self {
         Self {
             node: self.node,
@@ -120,7 +121,7 @@ impl Identity for MemoryIdentity {
     }
 }
 
-/// Room on disk as a test wishes it.
+/// A [`Disk`] whose free space the test controls.
 #[derive(Debug)]
 pub struct MemoryDisk {
     free: AtomicU64,
@@ -130,7 +131,7 @@ pub struct MemoryDisk {
 }
 
 impl MemoryDisk {
-    /// A volume of `total` bytes, all of them free.
+    /// Creates a volume of `total` bytes, all of them free.
     pub fn new(total: u64) -> Self {
         Self {
             free: AtomicU64::new(total),
@@ -140,12 +141,12 @@ impl MemoryDisk {
         }
     }
 
-    /// So much is free from now on.
+    /// Sets the free space that the disk reports.
     pub fn set_free(&self, bytes: u64) {
         self.free.store(bytes, Ordering::Relaxed);
     }
 
-    /// How often it was compacted.
+    /// The number of calls to [`Disk::compact`] so far.
     pub fn compactions(&self) -> u64 {
         self.compactions.load(Ordering::Relaxed)
     }

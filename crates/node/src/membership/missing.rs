@@ -1,5 +1,11 @@
-//! Members that are not heard are asked for where they should be. Whoever has forgotten that it is one
-//! of them, because its disk was lost and its configuration names nobody, hears of it that way.
+//! Keeps a member that has lost its disk from silently starting a second cluster.
+//!
+//! A node with an empty disk and no configured peers would bootstrap a single-node cluster. That is wrong if it was the
+//! first node of a cluster that has since grown. Members therefore keep sending hellos to the address of each member
+//! whose reports are missing, and a node without peers listens briefly before it bootstraps.
+//!
+//! If it receives a hello that is meant for a member with its name, it does not bootstrap, and tells the operator to
+//! set `join`. If it has already bootstrapped, it refuses clients.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,20 +17,20 @@ use trellis_rpc::ClusterId;
 
 use super::{ClusterContext, duplicate};
 
-/// How often a member that is not heard is asked for.
+/// How often a node sends a hello to each missing member.
 const HELLO_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A member whose newest report is older is asked for: two reports are missing.
+/// A member is missing if its latest report is older than this, which is two report intervals.
 const MISSING_REPORT_AGE: Duration = Duration::from_secs(1);
 
-/// How long a node without data that knows nobody listens whether somebody takes it for a member,
-/// before it forms a cluster of its own: some heartbeats.
+/// How long an empty node without configured peers listens before it bootstraps. This spans several Raft heartbeats.
 const LISTEN_TIME: Duration = Duration::from_millis(400);
 
-/// How long it goes on listening for which one, if somebody does.
+/// The listening time if a node of another cluster has already sent a request here. The node waits longer for the hello
+/// that says which member is expected.
 const EXTENDED_LISTEN_TIME: Duration = Duration::from_secs(4);
 
-/// Waits for as long as a cluster may still ask for this node.
+/// Waits until a cluster has looked for this node, or the listening time has passed.
 pub(crate) async fn listen_for_cluster(context: &ClusterContext) {
     let start = crate::now();
     while context.expected_elsewhere.get().is_none() {
@@ -42,7 +48,7 @@ pub(crate) async fn listen_for_cluster(context: &ClusterContext) {
     }
 }
 
-/// While the node takes part: asks for members that are not heard. Never returns.
+/// Periodically sends a hello to each member whose reports are missing. Never returns.
 pub(crate) async fn contact_missing_members(context: Arc<ClusterContext>) {
     loop {
         sleep(HELLO_INTERVAL).await;
@@ -52,7 +58,7 @@ pub(crate) async fn contact_missing_members(context: Arc<ClusterContext>) {
             member.id != context.id() && report.is_none_or(|(_, age)| age > MISSING_REPORT_AGE)
         };
         let missing: Vec<Member> = members.filter(is_missing).collect();
-        // What is found says nothing here: that the question was heard is enough.
+        // The results are not needed. It is enough that whichever node is at the address receives the hello.
         let calls = missing
             .iter()
             .map(|member| duplicate::probe_address(&context, member.id, &member.address));
@@ -60,7 +66,8 @@ pub(crate) async fn contact_missing_members(context: Arc<ClusterContext>) {
     }
 }
 
-/// A node of `cluster`, found at `by`, asks here for a member of its cluster.
+/// Handles a hello from a node of another cluster that expects `member` at this address. If this node is alone and has
+/// that member's name, it records the conflict and refuses clients.
 pub(crate) fn on_hello_for_member(
     context: &ClusterContext,
     cluster: ClusterId,

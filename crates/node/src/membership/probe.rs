@@ -1,4 +1,4 @@
-//! Why a member that is not present can't be reached, in words that help who reads them.
+//! Probes unreachable members, so that `trellis status` and error messages can say why they are unreachable.
 
 use std::{collections::BTreeMap, error::Error, io, sync::Arc, time::Duration};
 
@@ -11,28 +11,28 @@ use trellis_types::NodeId;
 
 use super::ClusterContext;
 
-/// How often members that are not present are tried.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long one of them may take to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A member whose report is not older counts as present where only the table is known.
+/// A node that is not the leader treats a member as live if its latest report is at most this old. The status also uses
+/// this to decide whether a report is recent.
 pub(crate) const STATUS_REPORT_AGE_MAX: Duration = Duration::from_secs(2);
 
 const NO_RESPONSE: &str =
     "no response: the machine is down, the process is frozen, or packets are being dropped";
 
-/// What came of trying a member that is not present.
+/// The result of probing a member that is not live.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberProbe {
-    /// Why it is not present.
+    /// Why the member is not live, as a message for the operator.
     pub(crate) reason: String,
-    /// Whether its process answers all the same.
+    /// Whether the member's process responded to the probe.
     pub(crate) responds: bool,
 }
 
-/// Whether a member was heard lately: by this node if it leads, else as the leader's table tells.
+/// Whether `member` is live. The leader judges by replies to its pings, and other nodes by the age of the member's
+/// report. A node always considers itself live.
 pub(crate) fn is_live(context: &ClusterContext, member: NodeId) -> bool {
     if member == context.id() {
         return true;
@@ -46,7 +46,7 @@ pub(crate) fn is_live(context: &ClusterContext, member: NodeId) -> bool {
         .has_report_within(member, STATUS_REPORT_AGE_MAX)
 }
 
-/// Tries the members that are not present, so that `status` can say why. Never returns.
+/// Periodically probes the members that are not live, and stores the results in the context. Never returns.
 pub(crate) async fn probe_unreachable_members(context: Arc<ClusterContext>) {
     loop {
         sleep(PROBE_INTERVAL).await;
@@ -89,7 +89,7 @@ async fn probe_member(context: &ClusterContext, member: &Member) -> MemberProbe 
     }
 }
 
-/// Why nothing can be changed now, and what to do, for whoever asked a node that hears no leader.
+/// Explains why this node knows no leader and what to do, for an operator whose request needs one.
 pub(crate) fn no_leader_reason(context: &ClusterContext) -> String {
     let (name, membership) = (context.name(), context.membership());
     let probes = context.member_probes.lock().clone();
@@ -115,7 +115,8 @@ pub(crate) fn no_leader_reason(context: &ClusterContext) -> String {
     }
 }
 
-/// What a failed call to another node means. "Refused" helps, "transport error" does not.
+/// Describes a failed RPC for an operator. It searches the error's sources for a specific cause, because tonic's
+/// "transport error" does not help.
 pub(crate) fn describe_rpc_error(status: &Status) -> String {
     if let Some(cluster) = responder_cluster(status) {
         return match cluster {
@@ -140,7 +141,7 @@ pub(crate) fn describe_rpc_error(status: &Status) -> String {
                 io::ErrorKind::TimedOut => {
                     return NO_RESPONSE.to_owned();
                 }
-                // Says itself that a name does not resolve, or why there is no TLS.
+                // These messages already explain a DNS or TLS failure.
                 io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
                     return error.to_string();
                 }
@@ -154,9 +155,9 @@ pub(crate) fn describe_rpc_error(status: &Status) -> String {
         _ if status.code() == Code::Unimplemented => {
             "the peer is an incompatible version of Trellis, or another program".to_owned()
         }
-        // Of a connection that was there before.
+        // An established connection timed out.
         Some("operation timed out") => NO_RESPONSE.to_owned(),
-        // Text where HTTP/2 has the length of a frame.
+        // The peer sent text where HTTP/2 expects a frame length.
         Some(cause) if cause.contains("invalid size") => {
             "the address is not a Trellis peer port".to_owned()
         }
@@ -169,7 +170,8 @@ pub(crate) fn describe_rpc_error(status: &Status) -> String {
 mod tests {
     use super::*;
 
-    /// The node's own guard answers so; what the system says is told in `tests/membership`.
+    /// The status imitates one from `IdentityGuard`. The membership integration tests cover errors of the operating
+    /// system.
     #[test]
     fn a_rejection_by_another_cluster_names_that_cluster() {
         let describe = |cluster: ClusterId| {

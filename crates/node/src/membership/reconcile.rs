@@ -1,4 +1,9 @@
-//! The leader's steady work of bringing the membership into order, one step at a time.
+//! The leader's reconciliation loop for the membership.
+//!
+//! Every [`RECONCILE_INTERVAL`], the leader builds a [`ClusterView`] from Raft's metrics, the state machine and the
+//! members' reports, and carries out the step that [`next_step`] returns. This loop promotes learners, replaces dead
+//! voters, retires the IDs of removed nodes, records new addresses and raises the feature level. It holds `change_lock`
+//! during a step, so that no addition or removal overlaps with it.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
@@ -15,13 +20,12 @@ use super::{
     next_step,
 };
 
-/// How long the leader waits before it tries a step again that did not come about.
+/// The delay after a failed step.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// How often the leader looks whether there is something to do.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What this leader sees now.
+/// Builds the leader's current view of the cluster.
 pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> ClusterView {
     let membership = consensus.membership();
     let metrics = consensus.metrics();
@@ -39,7 +43,7 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
         }
         (open, unretired, machine.server().feature_level)
     });
-    // A wish is as old as the report that told it.
+    // A request for a feature level counts only while the report that carried it is recent.
     let requests = context.member_table.all().into_iter();
     let requests = requests.filter(|(_, _, age)| *age <= LIVE_REPORT_AGE_MAX);
     let target_level = requests
@@ -69,7 +73,7 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
         let progress = metrics.peers.iter().find(|peer| peer.node == id);
         let matched = progress.and_then(|peer| peer.matched);
         MemberView {
-            // A learner need not have an origin yet.
+            // A learner may have no incarnation yet, so a recent report also makes it live.
             live: data_plane.is_some_and(|data_plane| data_plane.is_live(id))
                 || (has_fresh_report && !membership.is_voter(id)),
             acknowledges: progress
@@ -102,7 +106,7 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
     }
 }
 
-/// The leader's steady work: one step at a time towards an orderly membership. Never returns.
+/// Carries out one membership step at a time while this node is the leader. Never returns.
 pub(crate) async fn reconcile_membership(context: Arc<ClusterContext>, consensus: Consensus) {
     loop {
         sleep(RECONCILE_INTERVAL).await;
@@ -180,6 +184,7 @@ impl fmt::Display for MembershipStep {
     }
 }
 
+/// Records in the log that `id` must never be used again, and drops its report and channels.
 async fn retire(context: &ClusterContext, id: NodeId) -> Result<(), AdminError> {
     propose(context, vec![LeaderCommand::RetireNode(id)])
         .await

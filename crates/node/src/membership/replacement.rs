@@ -1,5 +1,12 @@
-//! A cluster that took the place of another one: one node began it, from a backup or with what it had left.
-//! Its other nodes come with empty folders and are taken in unasked; those of the old one must not go on.
+//! Handles a *replacement cluster*: one that a restore from a backup, or a recovery from one surviving node, has
+//! created in place of an old cluster.
+//!
+//! The replacement has a new cluster ID and starts with a single node. That node lists the other initial members as
+//! *awaited* in its hello responses, so they join without an invitation when they start with empty disks.
+//!
+//! Its responses also name the cluster that it replaced. A node of the old cluster that sees this during startup stops,
+//! unless its own leader responds. If both clusters are already serving clients, they have *forked*. Neither can tell
+//! which should stop, so they only alert the operator.
 
 use std::{
     sync::Arc,
@@ -13,14 +20,15 @@ use trellis_rpc::pb;
 
 use super::{ClusterContext, HelloError, Seed, convert, format_cluster_id};
 
-/// How often a node looks whether all initial members are in.
+/// How often the first node checks whether all initial members are voters.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often it is said that two clusters serve, and for how long it counts that they did.
+/// How often a fork is logged.
 const FORK_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the status shows a fork after it was last logged.
 const FORK_WARNING_TTL: Duration = Duration::from_secs(60);
 
-/// The names of initial members that are to come.
+/// The names of the initial members that have yet to join this replacement cluster. Empty on any node but its first.
 pub(crate) fn awaited_members(context: &ClusterContext) -> Vec<String> {
     if !context.identity.awaits_initial_members() {
         return Vec::new();
@@ -31,7 +39,8 @@ pub(crate) fn awaited_members(context: &ClusterContext) -> Vec<String> {
     missing.map(|seed| seed.name.clone()).collect()
 }
 
-/// While the node takes part: ends the taking in when all initial members vote.
+/// Waits until all initial members are voters, and then records that none is awaited. Returns at once unless this node
+/// started a replacement cluster.
 pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
     while context.identity.awaits_initial_members() {
         let membership = context.membership();
@@ -51,7 +60,7 @@ pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
     }
 }
 
-/// What another node has answered: perhaps that it took the place of this one's cluster.
+/// Checks whether a hello response comes from a cluster that has replaced this node's cluster.
 pub(crate) fn on_hello_reply(context: &ClusterContext, reply: &pb::HelloReply, address: &str) {
     let replaced = reply
         .replaced_cluster
@@ -77,7 +86,7 @@ pub(crate) fn on_hello_reply(context: &ClusterContext, reply: &pb::HelloReply, a
         }
         return;
     }
-    // The first one is as good as any.
+    // Any one report is enough, so later ones are ignored.
     let _ = context.replaced_by.set(HelloError::ClusterReplaced {
         old,
         new,
@@ -85,8 +94,8 @@ pub(crate) fn on_hello_reply(context: &ClusterContext, reply: &pb::HelloReply, a
     });
 }
 
-/// A node of the cluster whose place this one has taken asks for somebody. If it hears no leader it stops
-/// by itself when it is answered.
+/// Handles a hello from a node of the cluster that this one replaced, and records a fork if that node is serving. A
+/// starting node without a leader stops by itself when it reads the response.
 pub(crate) fn on_hello_from_old_cluster(context: &ClusterContext, request: &pb::HelloRequest) {
     if request.serving_ms > 0 {
         let old = format_cluster_id(context.identity.replaced_cluster());
@@ -98,7 +107,7 @@ pub(crate) fn on_hello_from_old_cluster(context: &ClusterContext, request: &pb::
     }
 }
 
-/// Two clusters that come from one serve clients, and nobody can say which one should stop.
+/// Logs that a cluster and its replacement are both serving clients, at most once per [`FORK_LOG_INTERVAL`].
 fn record_fork(context: &ClusterContext, detail: &str) {
     let mut warning = context.fork_warning.lock();
     let now = crate::now();
@@ -116,7 +125,7 @@ fn record_fork(context: &ClusterContext, detail: &str) {
     }
 }
 
-/// That, for as long as it counts.
+/// Returns the warning about a fork, if one was logged within [`FORK_WARNING_TTL`].
 pub(crate) fn fork_warning(context: &ClusterContext) -> Option<String> {
     let warning = context.fork_warning.lock();
     let (logged_at, reason) = warning.as_ref()?;

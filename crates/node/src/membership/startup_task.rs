@@ -1,4 +1,11 @@
-//! The way of a started node into its cluster: forming or joining, hello, then Raft.
+//! Takes a node from process start to participating in Raft, and then watches for reasons to stop it.
+//!
+//! 1. A node without a log entry first bootstraps or joins a cluster ([`bootstrap_or_join`]).
+//! 2. Every node then repeats the hello handshake until [`decide_hello`] lets it proceed and its [`SelfCheck`] finds no
+//!    duplicate. Until then it neither votes nor accepts entries.
+//! 3. The node starts Raft. The initializer of a new cluster also writes the first log entry.
+//!
+//! See design 12.3 and 12.5.
 
 use std::{
     collections::BTreeMap,
@@ -24,18 +31,17 @@ use super::{
     replacement,
 };
 
-/// How long one question to another node may take.
+/// How long a node waits for the response to a hello or bind request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pauses between two rounds of questions: short at first, so that nodes started together form
-/// quickly, then gentle.
+/// The first delay between rounds of requests. It is short, so that nodes that start together bootstrap quickly.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// How often a member that hears no leader asks whether it was removed.
+/// How often a member without a leader asks its peers whether it has been removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Times between rounds, doubling up to a bound.
+/// An exponential backoff between rounds of requests.
 pub(super) struct Backoff(Duration);
 
 impl Backoff {
@@ -44,7 +50,7 @@ impl Backoff {
     }
 
     pub(super) async fn wait(&mut self, context: &ClusterContext) {
-        // Being bound or invited is worth a look at once.
+        // Being bound or invited ends the wait early.
         tokio::select! {
             () = sleep(self.0) => self.0 = (self.0 * 2).min(BACKOFF_MAX),
             () = context.bound_or_invited.notified() => {}
@@ -52,11 +58,11 @@ impl Backoff {
     }
 }
 
-/// Takes the node as far as it may go. Returns when it takes part in Raft.
+/// Runs the startup sequence, and returns once the node participates in Raft.
 ///
 /// # Errors
 ///
-/// Why it never will.
+/// Returns the reason if the node must stop instead.
 pub(crate) async fn start_participating(
     context: Arc<ClusterContext>,
     consensus: Consensus,
@@ -64,7 +70,7 @@ pub(crate) async fn start_participating(
     if context.has_log() && !context.bootstrap.join.is_empty() {
         info!(cluster = %context.cluster_label(), "already a member; ignoring `join`");
     }
-    // Where else to ask, beside the members: who formed or invited this node.
+    // Further addresses to send hellos to: those of the nodes through which this one joined.
     let mut extra_addresses: Vec<String> = Vec::new();
     let initial_cluster = loop {
         let initial_cluster = if context.has_log() {
@@ -78,7 +84,7 @@ pub(crate) async fn start_participating(
     };
     consensus.run();
     context.has_participated.store(true, Ordering::Relaxed);
-    // Set once, here.
+    // This is the only place that sets it, so the call cannot fail.
     let _ = context.participating_since.set(crate::now());
     context.set_stage(Stage::Running);
     if let Some(InitialCluster { members, level }) = initial_cluster {
@@ -94,7 +100,7 @@ pub(crate) async fn start_participating(
         if names.len() > 1 {
             info!(%cluster, members = names.join(", "), "formed a new cluster");
         } else {
-            // Right for a first node, and a trap for one that was to come to others.
+            // This is correct for a cluster's first node, but a trap if the operator meant it to join other nodes.
             warn!(
                 %cluster,
                 "formed a NEW single-node cluster, because initial_members and join list no other node; to join an \
@@ -105,9 +111,11 @@ pub(crate) async fn start_participating(
     Ok(())
 }
 
-/// Asks until the answers allow taking part. `false` if this node, which has no log entry, turns out
-/// to be bound to a cluster that exists without it: one that was to join had bound itself before it
-/// was taken in, and then heard nobody for a moment, as if the cluster were still to be formed.
+/// Repeats the hello handshake until the node may participate, and then returns `true`.
+///
+/// Returns `false` if this node has no log entry, and its cluster exists but does not list it. The caller then tries to
+/// join again. This happens if a joining node was bound but not yet added, and then reached no peer for a while, which
+/// looks like an unfinished bootstrap.
 async fn handshake(
     context: &Arc<ClusterContext>,
     consensus: &Consensus,
@@ -127,7 +135,8 @@ async fn handshake(
         context
             .claims_id
             .store(claim == IdClaim::Free, Ordering::Relaxed);
-        // Only answers of one round decide: who heard no leader a while ago may hear one now.
+        // Earlier responses only supply more addresses. The decision uses a single round, because a peer that had no
+        // leader earlier may have one now.
         let members: Vec<Member> = local
             .membership
             .members
@@ -175,7 +184,7 @@ async fn handshake(
     }
 }
 
-/// Whether there is a cluster and the newest of its memberships does not have this node.
+/// Whether a peer has a log, and the latest membership among the responses does not list this node.
 fn is_not_a_member(local: &LocalProgress, responses: &BTreeMap<NodeId, HelloResponse>) -> bool {
     let existing = responses.values().filter(|response| response.has_log);
     existing
@@ -184,7 +193,7 @@ fn is_not_a_member(local: &LocalProgress, responses: &BTreeMap<NodeId, HelloResp
         .is_some_and(|newest| !newest.members.contains_key(&local.id))
 }
 
-/// What the own disk says; `None` if the node is bound to no cluster (any more).
+/// Returns what this node's disk records, or `None` if the node is not bound to a cluster.
 fn local_progress(context: &ClusterContext, consensus: &Consensus) -> Option<LocalProgress> {
     let metrics = consensus.metrics();
     Some(LocalProgress {
@@ -199,8 +208,8 @@ fn local_progress(context: &ClusterContext, consensus: &Consensus) -> Option<Loc
     })
 }
 
-/// One hello to everybody who is known by id, by configuration or by having formed this node:
-/// who answered, and why the others did not.
+/// Sends one hello to each other member, configured address and extra address. Returns the responses, and a message for
+/// each failure.
 async fn hello_round(
     context: &ClusterContext,
     local: &LocalProgress,
@@ -230,7 +239,8 @@ async fn hello_round(
     (responses, failures)
 }
 
-/// Asks who stands at `address`; `id` only says which connection to use.
+/// Sends a hello to whichever node is at `address`. `id` is the member expected there, or the default ID if none is; a
+/// different node may respond.
 pub(super) async fn send_hello(
     context: &ClusterContext,
     id: NodeId,
@@ -270,7 +280,7 @@ pub(super) async fn send_hello(
             Ok(response)
         }
         Ok(Err(status)) if is_sender_removed(&status) => {
-            // The guard of a node of the same cluster: ids are random, so it is this one.
+            // Node IDs are random, so a peer that has retired this ID must belong to this node's cluster.
             context.stop(
                 HelloError::Removed {
                     id: context.id(),
@@ -285,15 +295,14 @@ pub(super) async fn send_hello(
     }
 }
 
-/// While the node takes part: stops it when the cluster goes beyond what it understands. The level
-/// is raised only while every member can follow; so this is a binary that was replaced by an older
-/// one.
+/// Stops the node if the cluster's feature level exceeds what this binary supports. The level rises only when every
+/// member supports it, so this means that the binary was downgraded.
 pub(crate) async fn watch_feature_level(context: Arc<ClusterContext>, consensus: Consensus) {
     context.stop(consensus.wait_for_unsupported_level().await.into());
 }
 
-/// While the node takes part: whoever hears no leader asks whether it was removed, or another process
-/// has taken its place meanwhile. Never returns.
+/// While the node has no leader, periodically asks its peers whether it has been removed or superseded by another
+/// process. If so, it stops the node and returns.
 pub(crate) async fn watch_for_removal(context: Arc<ClusterContext>, consensus: Consensus) {
     loop {
         sleep(REMOVAL_CHECK_INTERVAL).await;
@@ -309,7 +318,8 @@ pub(crate) async fn watch_for_removal(context: Arc<ClusterContext>, consensus: C
         };
         let members: Vec<Member> = local.membership.members.values().cloned().collect();
         let (responses, _) = hello_round(&context, &local, &members, &[]).await;
-        // Its log goes on while it asks, and a run is on disk before anybody hears of it.
+        // Raft is running, so the term and index may advance during the round and cannot be compared. The epoch is read
+        // again: it is on disk before any peer learns of it.
         let local = LocalProgress {
             epoch: context.identity.epoch(),
             term: u64::MAX,

@@ -1,3 +1,5 @@
+//! The storage interfaces that membership and maintenance depend on, and the membership settings.
+
 use std::{io, net::SocketAddr, time::Duration};
 
 use trellis_consensus::Membership;
@@ -7,167 +9,131 @@ use trellis_types::{Epoch, NodeId};
 use super::Seed;
 use crate::upkeep::{DiskSpace, DiskThreshold};
 
-/// Who this node is, on its disk. Every change is synced before its function returns; so they
-/// block, and are called where blocking is allowed.
-///
-/// Source: design 12.
+/// The node's durable identity. A method that changes it syncs before it returns, so call those only where blocking is
+/// allowed. See design 12.
 pub trait Identity: Send + Sync + 'static {
-    /// The id: random, synced before anybody is told.
+    /// The node's ID. It is random, and is synced before any peer learns of it.
     fn node(&self) -> NodeId;
-    /// The stable name; empty if none was ever set.
+    /// The node's stable name, or an empty string if none has been set.
     fn name(&self) -> String;
-    /// The cluster that the node has bound itself to.
+    /// The cluster that the node is bound to.
     fn cluster(&self) -> Option<ClusterId>;
-    /// The last run that was used; 0 if none was.
+    /// The last epoch that the node used, or 0 if it has used none.
     fn epoch(&self) -> Epoch;
-    /// Raises the run.
+    /// Increments the epoch and returns the new value.
     ///
     /// # Errors
     ///
-    /// The disk's; the run must then not be used.
+    /// Fails if the write does. The new epoch must then not be used.
     fn next_epoch(&self) -> io::Result<Epoch>;
-    /// Binds to `cluster`, for ever once there is a log entry.
+    /// Binds the node to `cluster`. The binding is permanent once the node has a log entry.
     ///
     /// # Errors
     ///
-    /// The disk's, or that another cluster is bound.
+    /// Fails if the write does, or if the node is bound to another cluster.
     fn bind(&self, cluster: ClusterId) -> io::Result<()>;
-    /// Forgets the cluster. Only for a node without a log entry.
+    /// Clears the binding to a cluster.
     ///
     /// # Errors
     ///
-    /// The disk's, or that there is a log entry.
+    /// Fails if the write does, or if the node has a log entry.
     fn unbind(&self) -> io::Result<()>;
-    /// Where the node was before it moved: a copy of it may have stayed there.
+    /// The node's address before it moved, where a duplicate of it may still be running.
     fn former_address(&self) -> Option<String>;
-    /// Sets or forgets that address.
-    ///
-    /// # Errors
-    ///
-    /// The disk's.
+    /// Sets or clears the former address.
     fn set_former_address(&self, address: Option<String>) -> io::Result<()>;
-    /// Sets the name.
-    ///
-    /// # Errors
-    ///
-    /// The disk's.
+    /// Stores the node's name.
     fn set_name(&self, name: &str) -> io::Result<()>;
-    /// Whether the cluster began with this node alone, from a backup or what the node had left, and still
-    /// takes in its initial members.
+    /// Whether this node started a restored or recovered cluster alone, and still waits for the other initial members
+    /// to join.
     fn awaits_initial_members(&self) -> bool {
         false
     }
-    /// All of them are in.
-    ///
-    /// # Errors
-    ///
-    /// The disk's.
+    /// Records that all initial members have joined, which makes [`Self::awaits_initial_members`] false.
     fn mark_initial_members_joined(&self) -> io::Result<()> {
         Ok(())
     }
-    /// The cluster whose place this one has taken then.
+    /// The cluster that this one replaced, if it was created by a restore or recovery.
     fn replaced_cluster(&self) -> Option<ClusterId> {
         None
     }
 }
 
-/// What the upkeep asks of the storage below.
+/// The storage measurements and operations that maintenance needs.
 pub trait Disk: Send + Sync + 'static {
-    /// Room on the volume of the data folder. May block shortly.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's.
+    /// Returns the free and total space on the data directory's volume. It may block briefly.
     fn space(&self) -> io::Result<DiskSpace>;
-    /// Bytes of log entries behind `index`; of all that are held for `None`. About.
+    /// The approximate size in bytes of the log entries after `index`, or of the whole log for `None`.
     fn log_bytes_after(&self, index: Option<u64>) -> u64;
-    /// The greatest index behind which `bytes` of log are left; `None` if there is not more log
-    /// than that.
+    /// The highest index up to which the log can be purged while `bytes` of it remain. Returns `None` if the log is no
+    /// larger than that.
     fn log_index_keeping(&self, bytes: u64) -> Option<u64>;
-    /// Bytes of the state on disk, about.
+    /// The approximate size in bytes of the stored state.
     fn state_bytes(&self) -> u64;
-    /// How long the oldest outstanding log write has been so; `None` if none is outstanding.
+    /// How long the oldest pending log write has been waiting, or `None` if no write is pending.
     fn oldest_write_age(&self) -> Option<Duration>;
-    /// Gives back what deletions left on disk. Blocks for as long as it takes.
-    ///
-    /// # Errors
-    ///
-    /// The disk's.
+    /// Reclaims the space of deleted data. It blocks until the compaction has finished.
     fn compact(&self) -> io::Result<()>;
-    /// Notes, synced, that the state must not be relied upon any more, and why.
-    ///
-    /// # Errors
-    ///
-    /// The disk's.
+    /// Durably records that the state must no longer be trusted, and why.
     fn quarantine(&self, reason: &str) -> io::Result<()>;
-    /// What was noted before this start.
+    /// The reason for a quarantine that was recorded before this start, if any.
     fn quarantine_reason(&self) -> Option<String>;
-    /// Notes who the members are, `own` among them, for people and for whoever is about to clear the
-    /// folder. Nothing depends on it; what keeps no such list does nothing.
-    ///
-    /// # Errors
-    ///
-    /// The disk's.
+    /// Writes the member list to the data directory, for operators and tools that are about to clear it. Correctness
+    /// does not depend on the list, so the default implementation does nothing.
     fn write_member_list(&self, _membership: &Membership, _local_id: NodeId) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// How a node finds others, and is found.
+/// The settings that determine how a node finds its cluster, and what capacity it offers.
 #[derive(Clone, Debug)]
 pub struct MemberSettings {
-    /// Its stable name.
+    /// The node's stable name.
     pub name: String,
-    /// Where the peer port listens.
+    /// The local address of the peer listener.
     pub listen: SocketAddr,
-    /// Host and port under which others reach the peer port; a DNS name stays a name. This one goes
-    /// into the membership, whatever `initial_members` says of this node.
+    /// The host and port at which other nodes reach the peer listener. A DNS name is kept unresolved. If
+    /// `initial_members` lists another address for this node, the leader later replaces it with this one.
     pub address: String,
-    /// Everybody who forms the cluster at its first boot, this node included; empty for a node
-    /// that forms a cluster of its own.
+    /// The nodes that bootstrap the cluster, including this one. Empty for a node that starts alone or only joins.
     pub initial_members: Vec<Seed>,
     /// Peer addresses of an existing cluster to join.
     pub join: Vec<String>,
-    /// Below how much room on disk puts are refused, on every node.
+    /// The free space below which a node is low on disk space.
     pub disk_threshold: DiskThreshold,
-    /// As many jobs as this node's memory holds: the cluster has no more than its smallest member can
-    /// hold.
+    /// The number of jobs that fit in this node's memory. The cluster's limit is at most that of its smallest member.
     pub jobs_max: u64,
 }
 
-/// Why the membership part of a configuration can't be.
+/// Why [`MemberSettings`] are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberSettingsError {
-    /// The name is no name.
+    /// A node name is empty, too long, or contains a character that is not allowed.
     #[error("invalid name {0:?}; expected 1 to 63 letters, digits, '-', '_' or '.'")]
     Name(String),
-    /// An address is no address.
+    /// An address does not have the form `host:port`.
     #[error("invalid {key} {found:?}; expected host:port with a port from 1 to 65535")]
     Address {
-        /// Where.
+        /// The setting that contains the address.
         key: &'static str,
-        /// What.
+        /// The invalid address.
         found: String,
     },
-    /// The list lacks this node.
+    /// `initial_members` does not list this node.
     #[error("initial_members lists {found}, but must also list this node, {name:?}")]
     NotListed {
-        /// This node.
+        /// This node's name.
         name: String,
-        /// Who is.
+        /// The names that are listed.
         found: String,
     },
-    /// A name or address stands twice in the list.
+    /// A name or address appears twice in `initial_members`.
     #[error("initial_members lists {0:?} twice; names and addresses must be unique")]
     Duplicate(String),
 }
 
 impl MemberSettings {
-    /// Checks everything that can be checked without a network.
-    ///
-    /// # Errors
-    ///
-    /// The first breach, with key, found and allowed.
+    /// Checks everything that can be checked without a network, and returns the first error.
     pub fn validate(&self) -> Result<(), MemberSettingsError> {
         validate_name(&self.name)?;
         validate_address("peer address", &self.address)?;
@@ -184,7 +150,7 @@ impl MemberSettings {
                 }
             }
         }
-        // One that joins may have the list that those who formed the cluster had.
+        // A joining node may share the `initial_members` of the original nodes, which does not list it.
         if self.join.is_empty()
             && !self.initial_members.is_empty()
             && !self

@@ -1,3 +1,5 @@
+//! Lets an offline command find out which members of a cluster are running.
+
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
@@ -8,27 +10,27 @@ use trellis_types::NodeId;
 
 use super::{convert, probe::describe_rpc_error};
 
-/// How long one member may take to answer. Longer than among nodes that run: nothing depends on it, and
-/// whoever is missed counts as lost.
+/// How long a member may take to respond. This is longer than between running nodes, because a delay is harmless, while
+/// a member that does not respond is taken to be lost.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A member that answers at its address.
+/// The response of the node that is running at a member's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SurveyResponse {
-    /// Which.
+    /// The responder's ID, which may differ from that of the expected member.
     pub node: NodeId,
-    /// The cluster that it belongs to.
+    /// The cluster that the responder is bound to.
     pub cluster: Option<ClusterId>,
-    /// Whether it is a member of it: one that only waits for a cluster has no entry in its log.
+    /// Whether the responder has a log entry. A node that is still waiting for a cluster has none.
     pub has_log: bool,
-    /// The leader that it hears, itself included.
+    /// The leader that the responder is in contact with, which may be the responder itself.
     pub leader: Option<NodeId>,
-    /// The end of its log; `None` if that is empty, or its version does not say.
+    /// The last entry in the responder's log. `None` if the log is empty or an older version does not report it.
     pub last_log: Option<Position>,
 }
 
-/// Asks members where they should be, on behalf of nobody: for who looks at a node that does not run.
-/// Those who don't answer come with the reason.
+/// Sends an anonymous hello to each member's address, for a tool that inspects a stopped node. Returns each member with
+/// the response, or the reason why there is none.
 pub async fn survey(
     network: Arc<dyn Network>,
     members: Vec<Member>,
@@ -43,7 +45,7 @@ pub async fn survey(
     );
     let call = members.into_iter().map(async |member| {
         let call = async {
-            // By address alone: who is there now is what is asked.
+            // Name no recipient, because the question is which node is at this address now.
             let mut peer =
                 peers.peer_client(NodeId::default(), &member.address, ChannelKind::Control)?;
             peer.hello(pb::HelloRequest::default()).await

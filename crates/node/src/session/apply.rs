@@ -1,3 +1,5 @@
+//! Turns the events of an applied log entry into replies for this node's sessions (design 5.4).
+
 use std::time::Instant;
 
 use trellis_consensus::BodyStore;
@@ -14,18 +16,18 @@ use super::{
 };
 use crate::{CloseReason, DeliveredMessage, SessionReply, SessionRequest};
 
-/// What an entry is heard with.
+/// The context in which the events of a log entry are processed.
 pub(crate) struct AppliedEntry<'a> {
-    /// Of which term it is.
+    /// The entry's Raft term.
     pub(crate) term: u64,
-    /// It has just applied the entry.
+    /// The state machine, immediately after it applied the entry.
     pub(crate) machine: &'a Machine,
     pub(crate) bodies: &'a dyn BodyStore,
     pub(crate) now: Instant,
 }
 
 impl SessionTable {
-    /// What one entry means to this node's sessions. Called in the order of the log.
+    /// Processes the events of one entry, then drives the affected sessions. Entries must be passed in log order.
     pub(crate) fn on_entry_applied(&mut self, events: &[Event], entry: &AppliedEntry<'_>) {
         let now = entry.now;
         self.delivery.on_entry_applied(entry.term, entry.machine);
@@ -74,19 +76,20 @@ impl SessionTable {
     fn on_batch_status(&mut self, seq: u64, status: &BatchStatus, entry: &AppliedEntry<'_>) {
         match status {
             BatchStatus::Duplicate => {}
-            // Should not happen, so what is believed of the stream is wrong: a new one resends.
+            // An earlier batch is missing from the log. A new stream resends all unapplied batches.
             BatchStatus::Gap { .. } => self.stream_resets += 1,
-            // The machine does not know this origin any more.
+            // The state machine has ended this incarnation, or never opened it.
             BatchStatus::NotOpen => self.fence(CloseReason::Fenced),
             BatchStatus::Applied(statuses) => match self.outbound.batches.inflight.front() {
                 Some(batch) if batch.seq == seq => self.on_batch_applied(statuses, entry),
                 Some(batch) if batch.seq > seq => {}
-                // The log is ahead of what this node remembers to have sent.
+                // This node has no record of the batch, so it cannot match the results to requests.
                 _ => self.fence(CloseReason::Fenced),
             },
         }
     }
 
+    /// Completes the oldest batch in flight. `statuses` has one element per item.
     fn on_batch_applied(&mut self, statuses: &[CommandStatus], entry: &AppliedEntry<'_>) {
         let Some(batch) = self.outbound.batches.inflight.pop_front() else {
             return;
@@ -148,7 +151,7 @@ impl SessionTable {
         let Some(index) = session.slot_index(slot) else {
             return;
         };
-        // Taken back behind a Skipped one: it rides in another batch, or will.
+        // The request was requeued after an earlier one was skipped, so this status is stale.
         if !matches!(session.slots[index].state, RequestState::Submitted { batch: submitted_in } if submitted_in == batch_id)
         {
             return;
@@ -192,7 +195,7 @@ impl SessionTable {
             }
             CommandStatus::Blocked => session.on_blocked(index),
             CommandStatus::Skipped => session.on_skipped(index, &mut self.outbound),
-            // Never the verdict of a call that somebody waits for.
+            // Only internal items have this status, and no request waits for those.
             CommandStatus::NoReply => session.complete(index, SessionReply::InternalError),
         }
         if !std::mem::replace(&mut session.dirty, true) {
@@ -200,6 +203,7 @@ impl SessionTable {
         }
     }
 
+    /// Handles the reply that ends a blocked reserve or pull.
     fn on_wait_ended(
         &mut self,
         id: ConnectionId,
@@ -254,7 +258,7 @@ impl SessionTable {
     }
 }
 
-/// Whether somebody begins to work when he hears this.
+/// Returns whether a reply gives the client a job or message, and is therefore subject to the delivery lease.
 fn delivers_jobs(command_reply: &CommandReply) -> bool {
     match command_reply {
         CommandReply::Reserved { .. } => true,
@@ -265,7 +269,8 @@ fn delivers_jobs(command_reply: &CommandReply) -> bool {
     }
 }
 
-/// The queue whose messages an answer leases, if it does.
+/// Returns the queue of the messages that a reply leases, if any. The holder of a leased message is the default session
+/// ID.
 fn leased_queue(command_reply: &CommandReply, machine: &Machine) -> Option<TubeName> {
     let CommandReply::Managed(managed) = command_reply else {
         return None;
@@ -280,7 +285,7 @@ fn leased_queue(command_reply: &CommandReply, machine: &Machine) -> Option<TubeN
     leased.map(|message| message.queue)
 }
 
-/// A word of the machine as a client hears it. A body is owed from here on.
+/// Converts a reply of the state machine, and pins the bodies that it delivers.
 fn to_session_reply(command_reply: &CommandReply, entry: &AppliedEntry<'_>) -> SessionReply {
     let bodies = entry.bodies;
     match command_reply {
@@ -328,7 +333,7 @@ fn to_session_reply(command_reply: &CommandReply, entry: &AppliedEntry<'_>) -> S
             ),
             other => SessionReply::Managed(Box::new(other.clone())),
         },
-        // A reference is never a call's answer; an undecodable command did nothing.
+        // The first answers only internal items. The second means that the command had no effect.
         CommandReply::TubeRefUpdated | CommandReply::Undecodable => SessionReply::InternalError,
     }
 }

@@ -1,3 +1,10 @@
+//! Groups an incarnation's commands into batches, and keeps each batch until it is applied.
+//!
+//! An unsent batch can still grow or lose commands. Sending it fixes its bytes and assigns the sequence number by which
+//! the state machine recognizes duplicates. Each batch also has a local ID from its creation, so that sessions can
+//! refer to it before it is sent. A batch that is withdrawn entirely therefore leaves no gap in the sequence numbers.
+//! See design 5.1 and 5.2.
+
 #[cfg(feature = "model")]
 mod model;
 
@@ -8,50 +15,52 @@ use trellis_queue::{BatchItem, Command, UndeliveredJobs, WorkerInfo};
 use trellis_rpc::codec::BatchBuilder;
 use trellis_types::{ConnectionId, IncarnationId, TubeName, limits};
 
-/// Who is to be told what becomes of one item of a batch.
+/// Describes one item of a batch, so that its result can be dispatched when the batch is applied. All variants except
+/// `Request` are *internal* items, which the node generates itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum PendingItem {
-    /// A call of a client: the slot of that number.
+    /// A client's request, identified by its session and slot number.
     Request { connection: ConnectionId, slot: u64 },
-    /// A reference of the origin itself; perhaps a `use` or `watch` waits for it.
+    /// Sets or clears the incarnation's reference to a tube. `waiter` is the session and slot of a request that waits
+    /// for it.
     TubeRef {
         tube: TubeName,
         set: bool,
         waiter: Option<(ConnectionId, u64)>,
     },
-    /// Keeps a tube that is about to lose this origin's reference, if it is paused.
+    /// Keeps a paused tube alive although this incarnation is about to clear its reference.
     KeepPause(TubeName),
-    /// A half-closed client waits no longer.
+    /// Ends the session's blocked reserve, for example after a half-close.
     CancelReserve(ConnectionId),
-    /// Names the worker of a session.
+    /// Records the protocol and address of the session's worker.
     Identify(ConnectionId, Arc<WorkerInfo>),
-    /// A session is over; `unseen` is what its client was not told of.
+    /// Ends a session. `undelivered` lists the reservations that its client never received.
     CloseSession {
         connection: ConnectionId,
         undelivered: UndeliveredJobs,
-        /// It ended without a `quit`, while this node goes on.
+        /// The client disconnected without `quit`, and not because this node is shutting down.
         lost: bool,
-        /// How long its reservations are orphaned.
+        /// How long the session's reservations stay orphaned. Zero releases them at once.
         orphan_ms: u64,
     },
 }
 
-/// A batch that has been handed to no leader yet: it may still grow or lose riders.
+/// A batch that has not been sent to any leader, so items can still be added or withdrawn.
 #[derive(Clone)]
 pub(crate) struct UnsentBatch {
-    /// Its local name. Batches are handed in this order, and a name is never used again.
+    /// The local ID. Batches are sent in this order, and IDs are not reused.
     pub(crate) id: u64,
     pub(crate) items: Vec<PendingItem>,
-    /// When the command that waits longest could first be submitted.
+    /// The earliest time at which the commit timeout of one of its requests started.
     pub(crate) oldest_waiting_since: Option<Instant>,
     builder: BatchBuilder,
-    /// How many messages its commands may move: what applying it takes.
+    /// The total weight of its commands, which estimates the cost of applying them.
     weight: usize,
-    /// What it takes of the node-wide budget.
+    /// The bytes charged to the node's budget for this batch.
     budget_bytes: usize,
 }
 
-/// A batch that has been handed to a leader: its seq and bytes never change again.
+/// A batch that a leader may have received. Its sequence number and bytes never change.
 #[derive(Clone)]
 pub(crate) struct InflightBatch {
     pub(crate) id: u64,
@@ -62,19 +71,19 @@ pub(crate) struct InflightBatch {
     pub(crate) budget_bytes: usize,
 }
 
-/// The batches of one origin that are not applied yet, in order.
+/// The unapplied batches of one incarnation, in order.
 #[derive(Clone, Default)]
 pub(crate) struct BatchQueue {
     pub(crate) unsent: VecDeque<UnsentBatch>,
     pub(crate) inflight: VecDeque<InflightBatch>,
     last_id: u64,
     last_seq: u64,
-    /// All batches up to this number have been handed to some leader.
+    /// No batch up to this ID is still unsent.
     last_sent_id: u64,
 }
 
 impl BatchQueue {
-    /// The number of the batch that an item of about `bytes` would travel in.
+    /// Returns the ID of the batch that an item of about `bytes` would be added to.
     pub(crate) fn next_batch_id(&self, bytes: usize) -> u64 {
         match self.unsent.back() {
             Some(batch) if batch.has_capacity_for(bytes) => batch.id,
@@ -82,7 +91,7 @@ impl BatchQueue {
         }
     }
 
-    /// Puts an item into the growing batch, or into a new one if it does not fit.
+    /// Adds an item to the newest unsent batch, or to a new one if it does not fit. Returns the batch's ID.
     pub(crate) fn push(
         &mut self,
         item: &BatchItem,
@@ -105,13 +114,15 @@ impl BatchQueue {
         batch.id
     }
 
-    /// Whether a leader may have that batch: its fate is then not ours to decide.
+    /// Returns whether a leader may have received the batch, so that it can no longer be withdrawn.
     pub(crate) fn is_sent(&self, id: u64) -> bool {
         id <= self.last_sent_id
     }
 
-    /// Whether what waits has to wait for one in flight: there are as many as may be, or what waits
-    /// is small beside them and had better grow meanwhile.
+    /// Returns whether sending must wait until a batch in flight is applied.
+    ///
+    /// That is so at the limit of batches in flight. It is also so if the only unsent batch is small and has fewer
+    /// commands than are in flight, because letting it grow saves commits.
     pub(crate) fn must_wait_for_inflight(&self) -> bool {
         let full = self.inflight.len() >= limits::BATCHES_IN_FLIGHT_MAX;
         full || (self.unsent.len() < 2
@@ -124,7 +135,7 @@ impl BatchQueue {
         self.inflight.iter().map(|batch| batch.items.len()).sum()
     }
 
-    /// Closes the oldest waiting batch and gives it its seq.
+    /// Finalizes the oldest unsent batch and assigns its sequence number, unless it must wait.
     pub(crate) fn send_next(&mut self, incarnation: IncarnationId) -> Option<&InflightBatch> {
         if self.must_wait_for_inflight() {
             return None;
@@ -143,9 +154,11 @@ impl BatchQueue {
         self.inflight.back()
     }
 
-    /// Makes the waiting batches again without the calls for which `keep` has nothing. The rest
-    /// stays in the batch it was in: what travels together behind a reserve must not be parted.
-    /// Returns the bytes that are free again.
+    /// Encodes the unsent batches again, dropping the requests for which `command_for` returns `None`. Returns the
+    /// budget bytes that this frees.
+    ///
+    /// `command_for` receives the batch ID, session and slot number. The remaining items stay in their batches, because
+    /// the commands after a reserve must not be separated from it.
     pub(crate) fn rebuild_unsent(
         &mut self,
         mut command_for: impl FnMut(u64, ConnectionId, u64) -> Option<(Command, Option<Instant>, usize)>,
@@ -180,7 +193,7 @@ impl BatchQueue {
         freed_bytes
     }
 
-    /// What all of them take of the budget.
+    /// Returns the bytes charged to the node's budget for all batches.
     pub(crate) fn budget_bytes(&self) -> usize {
         self.unsent
             .iter()
@@ -193,7 +206,7 @@ impl BatchQueue {
                 .sum::<usize>()
     }
 
-    /// Forgets everything but the numbers, for a new origin.
+    /// Discards all batches and restarts the sequence numbers for a new incarnation. Local IDs keep increasing.
     pub(crate) fn reset(&mut self) {
         self.unsent.clear();
         self.inflight.clear();
@@ -202,10 +215,10 @@ impl BatchQueue {
     }
 }
 
-/// Bytes of an item of the origin itself, roughly.
+/// The estimated size of an item that the node generates itself.
 pub(crate) const INTERNAL_ITEM_BYTES: usize = 64;
 
-/// The item of a rider that is no call.
+/// Builds the batch item for a [`PendingItem`] that is not a client's request.
 pub(crate) fn internal_item(pending: &PendingItem) -> BatchItem {
     match pending {
         PendingItem::TubeRef { tube, set, .. } => BatchItem {
@@ -240,7 +253,7 @@ pub(crate) fn internal_item(pending: &PendingItem) -> BatchItem {
                 keep_ms: *orphan_ms,
             },
         },
-        // Never asked for: the item of a call comes from its connection.
+        // No caller passes this variant. A request's command is built by its session.
         PendingItem::Request { connection, .. } => BatchItem {
             connection: *connection,
             command: Command::Undecodable,

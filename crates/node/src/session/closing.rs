@@ -1,5 +1,9 @@
-//! Sessions that are over here while the log does not know it yet. Who polls meanwhile waits for what they
-//! held, and who said `quit` hears the end of its connection only when its holds are free.
+//! Tracks sessions that have ended locally, until their `CloseSession` command is applied.
+//!
+//! Until then, the state machine still treats their jobs as reserved. A zero-timeout reserve on this node therefore
+//! waits for those jobs to be released before it reports `TIMED_OUT`. A connection that sent `quit` is closed only
+//! after the release, so that the client then finds the jobs through any node. Both waits are limited by
+//! `commit_timeout`. See design 6.4.
 
 use std::{sync::Arc, time::Instant};
 
@@ -8,14 +12,14 @@ use trellis_types::{ConnectionId, IncarnationId, SessionId};
 use super::{Phase, SessionTable};
 use crate::{CloseReason, ReplyQueue};
 
-/// The connection of who has said `quit`, and when.
+/// The reply queue of a client that sent `quit` and is waiting for the close, and the time at which it began to wait.
 type PendingQuit = Option<(Arc<ReplyQueue>, Instant)>;
 
-/// By connection.
+/// The sessions whose `CloseSession` command is not applied yet.
 pub(super) type PendingCloses = rustc_hash::FxHashMap<ConnectionId, PendingQuit>;
 
 impl SessionTable {
-    /// The client has said `quit` and everything before it is answered.
+    /// Ends a session whose client sent `quit`. All earlier requests are answered.
     pub(super) fn quit(&mut self, id: ConnectionId, now: Instant) {
         let reply_queue = self
             .sessions
@@ -29,14 +33,14 @@ impl SessionTable {
         self.pending_closes.insert(id, Some((reply_queue, now)));
     }
 
-    /// The log knows that this session is over.
+    /// Completes the close of a session whose `CloseSession` command was applied.
     pub(super) fn on_close_applied(&mut self, id: ConnectionId) {
         if let Some(Some((reply_queue, _))) = self.pending_closes.remove(&id) {
             self.finish_quit(reply_queue);
         }
     }
 
-    /// Who has waited since `limit` for the end of its connection waits no longer.
+    /// Closes the connections that have been waiting after `quit` since `cutoff` or longer.
     pub(super) fn expire_pending_quits(&mut self, cutoff: Instant) {
         let mut expired = Vec::new();
         for pending_quit in self.pending_closes.values_mut() {
@@ -52,7 +56,7 @@ impl SessionTable {
         }
     }
 
-    /// Nobody will tell any more.
+    /// Closes all connections that are waiting after `quit`, because the node is fencing itself.
     pub(super) fn clear_pending_closes(&mut self) {
         for (reply_queue, _) in std::mem::take(&mut self.pending_closes)
             .into_values()
@@ -62,7 +66,7 @@ impl SessionTable {
         }
     }
 
-    /// The same with other ways out.
+    /// Copies the pending closes for the model checker, giving each a new reply queue.
     #[cfg(feature = "model")]
     pub(super) fn fork_pending_closes(
         &self,
@@ -83,7 +87,7 @@ impl SessionTable {
         }
     }
 
-    /// The sessions that are over here and not in the log.
+    /// Returns the sessions whose `CloseSession` command is not applied yet.
     pub(crate) fn sessions_pending_close(&self) -> Vec<SessionId> {
         let incarnation = match self.phase {
             Phase::Open(incarnation) => incarnation,

@@ -1,4 +1,9 @@
-//! What this node's clients may be told of jobs that were reserved for them. Source: docs/adr/0008.
+//! The node's side of delivery leases, which limit the reservations that it may report to clients.
+//!
+//! When the leader suspends an unresponsive node, it revokes the reservations made after that node's lease expired, on
+//! the assumption that no client has seen them. The node makes this true: it withholds a reply that delivers a job
+//! until its lease covers the term and timestamp of the entry that reserved the job. The leader's pings extend the
+//! lease. No local clock is involved. See design 7.9 and ADR 0008.
 
 use trellis_queue::Machine;
 use trellis_types::{
@@ -6,60 +11,58 @@ use trellis_types::{
     seeded::{Bug, planted},
 };
 
-/// From this feature level on a node needs a delivery lease.
+/// The first feature level at which a node needs a delivery lease.
 const DELIVERY_LEASE_LEVEL: u32 = 2;
 
-/// Which jobs a node may tell its clients of: those that were reserved by entries of a term up to `term`
-/// and of a cluster time up to `until`. What comes later may be taken back until the leader says that it
-/// still hears this node.
+/// Permission to report the reservations made by entries up to `term` and up to the cluster time `expiry`. The leader
+/// may revoke later reservations until it extends the lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct DeliveryLease {
-    /// In which term the leader leads who gave it.
+    /// The term of the leader that granted the lease.
     pub(crate) term: u64,
-    /// Cluster time.
+    /// The latest entry timestamp that the lease covers.
     pub(crate) expiry: Timestamp,
 }
 
-/// What an origin knows of it.
+/// An incarnation's delivery lease, and the sessions that are waiting for it to be extended.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct DeliveryState {
     lease: DeliveryLease,
-    /// What the entry needs whose events are being heard, or were last.
+    /// The lease needed to report the reservations of the most recently processed entry.
     required: DeliveryLease,
-    /// The number of the next hold behind it.
+    /// The sequence number that the state machine gives its next reservation, as of that entry.
     next_sequence: u64,
-    /// Whether the cluster is at a level at which a lease is needed.
+    /// Whether the cluster's feature level requires delivery leases.
     is_enabled: bool,
-    /// Who has a withheld answer.
+    /// The sessions that may have a withheld reply.
     pub(super) withholding_sessions: Vec<ConnectionId>,
 }
 
 impl DeliveryState {
-    /// A new origin: nobody has promised it anything.
+    /// Drops the lease, because a new incarnation starts without one.
     pub(super) fn reset(&mut self) {
         self.lease = DeliveryLease::default();
         self.withholding_sessions.clear();
     }
 
-    /// `machine` has applied an entry of that term.
+    /// Records that `machine` has just applied an entry of `term`.
     pub(super) fn on_entry_applied(&mut self, term: u64, machine: &Machine) {
         let expiry = machine.now();
         self.required = DeliveryLease { term, expiry };
         self.sync_with_machine(machine);
     }
 
-    /// A snapshot took the place of all entries so far.
+    /// Copies the values that come from the state machine, after an entry or a snapshot.
     pub(super) fn sync_with_machine(&mut self, machine: &Machine) {
         self.next_sequence = machine.next_sequence();
         self.is_enabled = machine.feature_level() >= DELIVERY_LEASE_LEVEL;
     }
 
-    /// Whether a hold that no client is told of counts for nothing.
     pub(super) fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    /// The lease that clients have to wait for before they are told what the present entry gave them.
+    /// Returns the lease that the latest entry's reservations require, or `None` if they may be reported now.
     pub(super) fn missing_lease(&self) -> Option<DeliveryLease> {
         (self.is_enabled && !self.covers(self.required)).then_some(self.required)
     }
@@ -69,7 +72,7 @@ impl DeliveryState {
         covers || planted(Bug::DeliversWithoutLease)
     }
 
-    /// The number from which on no client can have been told of a hold.
+    /// No client has been sent a reservation with this sequence number or a later one.
     pub(super) fn next_sequence(&self) -> u64 {
         self.next_sequence
     }
@@ -79,7 +82,7 @@ impl DeliveryState {
         self.lease
     }
 
-    /// Whether that is news.
+    /// Adopts `lease` if it is newer than the current one, and returns whether it was.
     pub(super) fn extend(&mut self, lease: DeliveryLease) -> bool {
         let is_newer = lease > self.lease;
         if is_newer {

@@ -1,4 +1,4 @@
-//! Applies the [rules of a drain](crate::shedding) to this node's sessions.
+//! Applies the [rules of a drain](crate::drain_policy) to this node's sessions.
 
 use std::time::Instant;
 
@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl SessionTable {
-    /// Ends all waiting reserves and executes no new ones. Returns the drain, which may have begun earlier.
+    /// Starts a drain, or continues the current one, and returns it. Blocked reserves are canceled and new ones are
+    /// refused, except in routed sessions, whose router does that.
     pub(crate) fn begin_drain(&mut self, now: Instant) -> ClientDrain {
         let drain = *self
             .drain
@@ -22,7 +23,7 @@ impl SessionTable {
         drain
     }
 
-    /// Refuses new clients, and ends the pulls that wait for a lease.
+    /// Refuses new clients from now on, and cancels the blocked pulls of API sessions.
     pub(crate) fn begin_refusing_clients(&mut self, now: Instant) {
         if !std::mem::replace(&mut self.refuses_clients, true) {
             self.cancel_waits(now, |session| session.kind == SessionKind::Api);
@@ -42,15 +43,15 @@ impl SessionTable {
         }
     }
 
-    /// The sessions, in ascending order.
+    /// Returns the IDs of all sessions, in ascending order.
     pub(crate) fn session_ids(&self) -> Vec<ConnectionId> {
         let mut ids: Vec<_> = self.sessions.keys().copied().collect();
         ids.sort_unstable();
         ids
     }
 
-    /// Takes the next step for one session. `has_jobs` was read after `now`. Returns whether the drain has to wait for
-    /// the session.
+    /// Applies the drain rules to one session, and returns whether the drain must keep waiting for it. The caller must
+    /// have read `has_jobs` after `now`.
     pub(crate) fn advance_drain(&mut self, id: ConnectionId, has_jobs: bool, now: Instant) -> bool {
         let (Some(drain), Some(session)) = (self.drain, self.sessions.get_mut(&id)) else {
             return false;
@@ -58,7 +59,7 @@ impl SessionTable {
         let kind = session.kind;
         match kind {
             SessionKind::Routed => return true,
-            // The router reconnects and repeats the unanswered calls, so its client notices nothing.
+            // The remote router reconnects and repeats the unanswered requests, so its client notices nothing.
             SessionKind::Remote if !has_jobs && !session.may_get_a_job(now) => {
                 self.close_gracefully(id, now);
                 return true;
@@ -84,7 +85,7 @@ impl SessionTable {
         self.sessions.contains_key(&id) && (has_jobs || kind != SessionKind::Api)
     }
 
-    /// Whether a reserve or pull may still be waiting in the state machine.
+    /// Returns whether a reserve or pull may still be blocked in the state machine.
     pub(crate) fn has_blocked_reserves(&self) -> bool {
         self.sessions.values().any(SessionState::may_be_blocked)
     }

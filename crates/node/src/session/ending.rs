@@ -1,4 +1,4 @@
-//! The ways in which a session ends.
+//! The ways in which a session ends, and what each means for its reservations (design 7.1 and 7.10).
 
 use std::time::Instant;
 
@@ -11,19 +11,23 @@ use super::{
 };
 use crate::CloseReason;
 
-/// What ended a session. This decides what becomes of its reservations.
+/// What ended a session. This determines what happens to its reservations.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum EndCause {
-    /// The client is done, so they are released.
+    /// The client sent `quit`, or disconnected during a shutdown. The reservations are released.
     Finished,
-    /// The connection ended without a `quit`, which counts as a failed delivery in a managed queue.
+    /// The connection ended without `quit`. The reservations are released, which counts as a failed delivery in a
+    /// managed queue.
     Disconnected,
-    /// The client may still be working, so they are orphaned.
+    /// The client is not at fault and may still be working, so the reservations are orphaned where that is supported.
     ByCluster,
 }
 
 impl SessionTable {
-    /// The client is gone. What it had submitted is still carried out.
+    /// Ends the session of a client that has disconnected.
+    ///
+    /// Its queued requests are dropped. Those that are already in a batch still run, unless [`Self::check_timeouts`]
+    /// rebuilds that batch before it is sent.
     pub(crate) fn disconnect(&mut self, id: ConnectionId) {
         let cause = match self.shutting_down {
             true => EndCause::Finished,
@@ -37,6 +41,7 @@ impl SessionTable {
         self.end_session(id, None, EndCause::ByCluster);
     }
 
+    /// Ends a session. If there is a `reason`, the frontend receives it after the replies that are ready.
     pub(crate) fn close(&mut self, id: ConnectionId, reason: Option<CloseReason>) {
         let cause = match reason {
             None | Some(CloseReason::Quit) => EndCause::Finished,
@@ -48,7 +53,6 @@ impl SessionTable {
         self.end_session(id, reason, cause);
     }
 
-    /// Every session ends now.
     pub(crate) fn close_all(&mut self, reason: CloseReason) {
         let ids: Vec<ConnectionId> = self.sessions.keys().copied().collect();
         for id in ids {
@@ -56,7 +60,7 @@ impl SessionTable {
         }
     }
 
-    /// Whether the reservations of a session that the cluster ends are orphaned.
+    /// Returns whether reservations are orphaned, rather than released, when the cluster ends a session.
     pub(crate) fn orphans_reservations(&self) -> bool {
         self.outbound.supports_orphans && self.orphan_ms > 0
     }
@@ -119,12 +123,12 @@ impl SessionTable {
         self.wake_forwarder_if_ready();
     }
 
-    /// Every session is to end as soon as what it has submitted is answered; waits are not waited
-    /// for. No new ones.
+    /// Refuses new sessions, and closes each existing one once its requests are answered. Blocked reserves are aborted.
     pub(crate) fn begin_shutdown(&mut self, now: Instant) {
         self.shutting_down = true;
         let ids: Vec<ConnectionId> = self.sessions.keys().copied().collect();
-        // Waits end before any hold returns, or they would swallow what returns.
+        // All waits must end before any reservation is released, or the closing sessions would receive each other's
+        // jobs.
         for id in &ids {
             self.mark_closing(*id);
         }
@@ -133,13 +137,14 @@ impl SessionTable {
         }
     }
 
-    /// As [`Self::leave`], of one session.
+    /// Closes one session once its requests are answered. A blocked reserve is aborted.
     pub(crate) fn close_gracefully(&mut self, id: ConnectionId, now: Instant) {
         self.mark_closing(id);
         self.drive(id, now, None);
     }
 
-    /// The session is to end, and waits for no job any more.
+    /// Stops accepting the session's requests. If a reserve may be blocked, this closes the session or cancels the
+    /// reserve.
     fn mark_closing(&mut self, id: ConnectionId) {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;

@@ -1,3 +1,10 @@
+//! The task that streams this node's batches to the current leader.
+//!
+//! A stream is bound to one leader, term and incarnation. It ends when any of them changes, on any error, or when the
+//! pings stop. The next stream starts by resending every batch that this node has not applied, and there is no other
+//! retransmission. The task also answers the leader's pings, which carry the cluster time and the delivery lease. See
+//! design 5.6.
+
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::BoxStream};
@@ -13,23 +20,19 @@ use super::{DeliveryLease, Phase};
 use crate::incidents::IncidentReport;
 use crate::{data_plane::NodeContext, leader::serve_forward, peer_calls::PeerCalls};
 
-/// Messages that wait in a stream: all batches in flight, and room for pongs.
+/// The capacity of a stream's outgoing channel. It holds all batches in flight, with space left for pongs.
 const UPSTREAM_MESSAGES_MAX: usize = 64;
-/// A stream that says nothing for so long is not trusted.
+/// A stream is closed if no ping arrives within this time.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a stream may take to come up.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// A ping whose leader was acknowledged longer ago counts for nobody.
+/// A ping proves that the leader is valid only if a majority acknowledged that leader within this time (design 7.5).
 const QUORUM_AGE_MAX_MS: u64 = 1_000;
 
 type Downstream = BoxStream<'static, Result<pb::ForwardDownstream, Status>>;
 
-/// Hands this node's batches to whoever leads, for as long as the process lives.
-///
-/// A stream belongs to one (leader, term). Any doubt ends it; the next one starts by sending
-/// everything again that is not applied here. Source: design 5.
+/// Keeps a stream open to the leader while this node has an incarnation. Returns when consensus stops.
 pub(crate) async fn run_forwarder(
     context: Arc<NodeContext>,
     consensus: Consensus,
@@ -66,7 +69,7 @@ pub(crate) async fn run_forwarder(
         } else {
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
-        // A change is news; else whoever leads is given a little time.
+        // Reconnect at once if the role or phase changes, and otherwise after the backoff.
         tokio::select! {
             changed = role.changed() => if changed.is_err() { return },
             changed = phase.changed() => if changed.is_err() { return },
@@ -75,7 +78,7 @@ pub(crate) async fn run_forwarder(
     }
 }
 
-/// Who leads in which term; `None` instead of a node for this one.
+/// Returns the leader and its term, if a leader is known. The node ID is `None` if this node is the leader.
 fn leader_and_term(role: Role) -> Option<(Option<NodeId>, u64)> {
     match role {
         Role::Leader { term } => Some((None, term)),
@@ -107,7 +110,7 @@ struct ForwardStream<'a> {
 }
 
 impl ForwardStream<'_> {
-    /// Opens the stream and lives with it; whether it came to anything.
+    /// Opens the stream and runs it until it ends. Returns whether any ping was received.
     async fn run(
         &self,
         peers: &Arc<dyn PeerCalls>,
@@ -142,9 +145,9 @@ impl ForwardStream<'_> {
             }
         }
         let mut received_ping = false;
-        // Counts from the last word of the leader, however much this node has to say meanwhile.
+        // Only a ping extends this deadline. Sending batches does not.
         let mut ping_deadline = tokio::time::Instant::now() + PING_TIMEOUT;
-        // What the leader's last ping allows, once this node has applied so far.
+        // The delivery lease from the latest ping, and the index that this node must apply before it uses that lease.
         let mut pending_lease: Option<(u64, DeliveryLease)> = None;
         let mut applied = self.consensus.applied();
         loop {
@@ -201,8 +204,7 @@ impl ForwardStream<'_> {
                         return received_ping;
                     }
                 }
-                // Whoever else has something to say at this moment rides along: this task is
-                // polled again when all that are ready now have been.
+                // Yielding lets the other tasks that are ready to run add their commands to the same batch.
                 () = self.context.forwarder_wakeup.notified() => tokio::task::yield_now().await,
                 changed = role.changed() => {
                     let target = leader_and_term(*role.borrow_and_update());
@@ -248,7 +250,7 @@ impl ForwardStream<'_> {
     }
 }
 
-/// Whether the message went on its way; if not, the stream is of no use.
+/// Returns false if the channel is full or closed. The caller must then end the stream.
 fn send(upstream: &mpsc::Sender<pb::ForwardUpstream>, message: ToLeader) -> bool {
     upstream
         .try_send(pb::ForwardUpstream {

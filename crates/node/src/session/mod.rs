@@ -1,9 +1,32 @@
-//! The sessions of this node and what they send: a state machine without I/O, tasks or a clock of
-//! its own. Its inputs are calls, events of the log, and moments; its outputs are batches, answers
-//! on their lines, and reads to be made.
+//! Client sessions, and exactly-once submission of their commands.
 //!
-//! Everything is under one lock. The machine's lock may be held when it is taken, never the other
-//! way round.
+//! When a leader fails, a node cannot tell whether the commands that it sent were committed. Resending them could
+//! duplicate a `put`, and not resending them could lose one. Trellis resends them and removes the duplicates in the
+//! state machine:
+//!
+//! 1. [`SessionTable`] collects the commands of all local sessions into batches. A batch gets the next sequence number
+//!    of the node's *incarnation* when it is first sent. An incarnation lasts until the node restarts or fences itself.
+//! 2. The forwarder streams the batches to the leader. When a stream fails, the next one starts by resending every
+//!    unapplied batch.
+//! 3. The state machine stores each incarnation's last applied sequence number. It skips a batch that it has already
+//!    applied, and rejects one that would leave a gap or whose incarnation is not open.
+//! 4. The node builds its replies when it applies the batch itself. They never pass through the leader, so a change of
+//!    leader loses none.
+//!
+//! A command that is not applied within `commit_timeout` fails. If it is still unsent, it is withdrawn and has no
+//! effect. Otherwise its outcome is unknown, and its session is closed. If the node loses contact with the cluster, or
+//! a snapshot hides the entries that carry its replies, it *fences* itself: it closes all sessions, discards its
+//! batches and opens a new incarnation.
+//!
+//! Invariants:
+//! - Once a batch is sent, its sequence number and bytes never change. Only unsent commands can be withdrawn.
+//! - A session receives its replies in request order.
+//! - While a reserve may block, its session submits no request in a later batch. The state machine skips the commands
+//!   after a blocked reserve, and a later batch could overtake them.
+//!
+//! Apart from the forwarder task, this module does no I/O and reads no clock. One mutex protects the table, and the
+//! caller executes the accumulated [`Effects`] after unlocking it. Lock order: state machine, then session table. See
+//! design 5 to 7 and 9.
 
 mod apply;
 mod batches;
@@ -50,29 +73,29 @@ use delivery_lease::DeliveryState;
 use pipeline::RequestState;
 use tube_refs::TubeRefKind;
 
-/// Where this node stands with the cluster.
+/// The state of this node's current incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// No origin: a new run is being drawn.
+    /// The node has no incarnation. It must sync a new epoch to disk before it can open one.
     Fenced,
-    /// The origin waits for its OpenOrigin.
+    /// The node is waiting to apply the `OpenIncarnation` command for this incarnation.
     Opening(IncarnationId),
-    /// Sessions are served.
+    /// The incarnation is open, so the node can serve clients.
     Open(IncarnationId),
 }
 
-/// Why there is no session to be had.
+/// Why a session could not be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenSessionError {
-    /// This node's bound of connections is reached.
+    /// The node has reached its limit for this kind of session.
     #[error("this node has reached its connection limit")]
     TooManySessions,
-    /// This node does not serve clients now.
+    /// The node has no open incarnation, is draining or is shutting down.
     #[error("this node is not serving clients")]
     NotServing,
 }
 
-/// One node's side of the protocol between sessions and leader.
+/// The sessions of this node, and their unapplied commands.
 pub(crate) struct SessionTable {
     phase: Phase,
     sessions: FxHashMap<ConnectionId, SessionState>,
@@ -80,54 +103,56 @@ pub(crate) struct SessionTable {
     pub(crate) outbound: Outbound,
     pub(crate) counters: Counters,
     pub(crate) metrics: NodeMetrics,
-    /// The queues of pulls whose session ended before it received its leases, until they are reported as incidents
-    /// (docs/adr/0015).
+    /// The queues in which a pull leased messages that its client never received, because the session ended first. They
+    /// stay here until they are reported as incidents (ADR 0015).
     pub(crate) undelivered_leases: BTreeSet<TubeName>,
-    /// Puts are not taken any more (SIGUSR1).
+    /// beanstalkd's drain mode (SIGUSR1), in which puts get `DRAINING`. It is independent of `drain`.
     pub(crate) drain_mode: bool,
-    /// Nor by any other node, for want of room.
+    /// A copy of the replicated flag that makes all nodes refuse puts while disk space is low.
     pub(crate) puts_refused: bool,
-    /// Sessions end as soon as nothing of theirs is under way.
+    /// No new sessions are accepted, and each existing one closes once its submitted commands are answered.
     shutting_down: bool,
-    /// Set once the node drains.
+    /// Set once the node starts to disconnect its clients gradually.
     drain: Option<ClientDrain>,
-    /// The drain has reached the point where new clients are refused.
+    /// The drain has reached the stage at which new beanstalkd connections and new pulls are refused.
     pub(crate) refuses_clients: bool,
-    /// How long the reservations of a session that this node ends are orphaned.
+    /// How long reservations stay orphaned when this node ends a session through no fault of its client (ADR 0021).
     pub(crate) orphan_ms: u64,
     commit_timeout: Duration,
     connections_max: usize,
-    /// Sessions without a connection of beanstalkd's protocol.
+    /// The number of HTTP, SQS and webhook sessions. They do not count toward `connections_max`.
     api_sessions: usize,
-    /// Parts of clients of other groups' nodes.
+    /// The number of sessions for clients of other Raft groups. They do not count toward `connections_max`.
     remote_sessions: usize,
+    /// The start time, session and slot number of each pending read, for the commit timeout.
     active_reads: VecDeque<(Instant, ConnectionId, u64)>,
-    /// When anything but a kick was applied last, of whatever node.
+    /// When a batch of another node, or a local command other than a kick chunk, was last applied. A large kick is
+    /// throttled only while this is recent.
     last_other_work: Option<Instant>,
-    /// Connections whose kick rests between two portions, and until when.
+    /// The sessions whose kick is pausing between two chunks, each with the time at which it may continue.
     throttled_kicks: Vec<(Instant, ConnectionId)>,
+    /// The sessions to drive once all events of the current entry are processed.
     dirty_sessions: Vec<ConnectionId>,
     delivery: DeliveryState,
     pending_closes: PendingCloses,
-    /// Rises whenever the stream that is open is not to be trusted any more.
+    /// Incremented on fencing and on a gap in the batch sequence numbers. The forwarder then closes its stream.
     stream_resets: u64,
-    /// The forwarder sleeps and is to be woken when there is a batch.
+    /// The forwarder found nothing to send, and must be woken when a batch is ready.
     forwarder_idle: bool,
     effects: Effects,
 }
 
-/// What is to be done outside the lock.
+/// The work that the caller must do after it unlocks the [`SessionTable`].
 #[derive(Default)]
 pub(crate) struct Effects {
-    /// To be delivered.
+    /// The queues on which to call [`ReplyQueue::deliver`].
     pub(crate) reply_queues: Vec<Arc<ReplyQueue>>,
-    /// To be read.
+    /// The reads to start.
     pub(crate) reads: Vec<PendingRead>,
-    /// The forwarder has something to do.
     pub(crate) wake_forwarder: bool,
-    /// The phase is another one.
+    /// Set if the phase has changed.
     pub(crate) new_phase: Option<Phase>,
-    /// A kick rests: [`Origin::rested`] is to be called when it has rested enough.
+    /// A kick was throttled, so the caller must schedule [`SessionTable::resume_throttled_kicks`].
     pub(crate) kick_throttled: bool,
 }
 
@@ -139,7 +164,7 @@ impl Effects {
             && self.new_phase.is_none()
     }
 
-    /// What comes on top, later.
+    /// Adds effects that were produced after these.
     pub(crate) fn merge(&mut self, later: Self) {
         self.reply_queues.extend(later.reply_queues);
         self.reads.extend(later.reads);
@@ -197,26 +222,26 @@ impl SessionTable {
         std::mem::take(&mut self.effects)
     }
 
-    /// A run has been drawn and synced: it wants to be opened.
+    /// Starts a new incarnation, whose epoch the caller has synced to disk. The forwarder asks the leader to open it.
     pub(crate) fn begin_opening(&mut self, incarnation: IncarnationId) {
         self.set_phase(Phase::Opening(incarnation));
         self.outbound.reset();
         self.delivery.reset();
     }
 
-    /// This node applied its own OpenOrigin.
+    /// Starts serving clients if `incarnation` is the one that this node is waiting to open.
     pub(crate) fn on_incarnation_opened(&mut self, incarnation: IncarnationId) {
         if self.phase == Phase::Opening(incarnation) {
             self.set_phase(Phase::Open(incarnation));
         }
     }
 
-    /// A snapshot replaced the state of this node.
+    /// Handles a snapshot that has replaced this node's state (design 5.9).
     pub(crate) fn on_snapshot_installed(&mut self, machine: &Machine) {
         self.delivery.sync_with_machine(machine);
         match self.phase {
             Phase::Fenced => {}
-            // The snapshot may have swallowed the opening of this origin.
+            // The snapshot may cover the entry that opened this incarnation.
             Phase::Opening(incarnation) => {
                 if machine
                     .incarnation(incarnation.node)
@@ -226,12 +251,13 @@ impl SessionTable {
                     self.on_incarnation_opened(incarnation);
                 }
             }
-            // What became of the commands that it swallowed is unknowable.
+            // The snapshot may cover commands of this node, whose replies are then lost.
             Phase::Open(_) => self.fence(CloseReason::Fenced),
         }
     }
 
-    /// Gives every session up. What is in flight may still take effect; nobody is told.
+    /// Closes all sessions and gives up the incarnation. Batches in flight may still be applied, but nobody receives
+    /// their replies.
     pub(crate) fn fence(&mut self, reason: CloseReason) {
         if self.phase == Phase::Fenced {
             return;
@@ -261,7 +287,10 @@ impl SessionTable {
         self.effects.wake_forwarder = true;
     }
 
-    /// Whether a new session of this kind is refused. Other groups move to another node without a load balancer.
+    /// Returns whether a new session of this kind must be refused.
+    ///
+    /// Remote sessions are refused as soon as a drain starts, because their routers switch to another node without
+    /// waiting for a load balancer.
     fn refuses_new(&self, kind: SessionKind) -> bool {
         let is_draining = match kind {
             SessionKind::Beanstalk | SessionKind::Routed => self.refuses_clients,
@@ -271,7 +300,7 @@ impl SessionTable {
         is_draining || self.shutting_down || !matches!(self.phase, Phase::Open(_))
     }
 
-    /// Whether this node has the origin of a session, and whether it has the session.
+    /// Returns whether the session's incarnation is this node's current one, and whether the session is open.
     pub(crate) fn has_session(&self, session: SessionId) -> (bool, bool) {
         let has_incarnation = matches!(self.phase, Phase::Open(current) | Phase::Opening(current) if current == session.incarnation);
         (
@@ -280,11 +309,7 @@ impl SessionTable {
         )
     }
 
-    /// A new client.
-    ///
-    /// # Errors
-    ///
-    /// [`Refused`]: the node does not serve, or has as many clients as it may have.
+    /// Opens a session for a beanstalkd connection. It starts out using and watching `default`.
     pub(crate) fn open_beanstalk_session(
         &mut self,
         reply_queue: Arc<ReplyQueue>,
@@ -308,12 +333,7 @@ impl SessionTable {
         Ok(id)
     }
 
-    /// Somebody who has no connection of beanstalkd's protocol, and so neither a used tube nor a watch
-    /// list.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::connect`], with a bound of their own.
+    /// Opens a session for an HTTP, SQS or webhook client, which neither uses nor watches tubes.
     pub(crate) fn open_api_session(
         &mut self,
         reply_queue: Arc<ReplyQueue>,
@@ -321,11 +341,7 @@ impl SessionTable {
         self.open_session(SessionKind::Api, reply_queue)
     }
 
-    /// Who keeps its tubes itself, if it has any.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::connect`], each kind with a bound of its own.
+    /// Opens a session that starts without tube references. It counts toward the limit for its `kind`.
     pub(crate) fn open_session(
         &mut self,
         kind: SessionKind,
@@ -357,7 +373,7 @@ impl SessionTable {
         Ok(id)
     }
 
-    /// Counts what a client did that is in touch with several groups.
+    /// Records the statistics of requests that a router has handled for this session's client.
     pub(crate) fn record_stats(
         &mut self,
         id: ConnectionId,
@@ -370,7 +386,8 @@ impl SessionTable {
         }
     }
 
-    /// Ends the wait of a session that goes on.
+    /// Ends a blocked reserve at the request of the client's router, and keeps the session's other pending reserves
+    /// from blocking. The session stays open.
     pub(crate) fn cancel_wait(&mut self, id: ConnectionId, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.cancel_wait(&mut self.outbound);
@@ -379,7 +396,8 @@ impl SessionTable {
         }
     }
 
-    /// Commands of one connection, in order. Those of a session that is over are dropped.
+    /// Queues a session's requests in order, submits as many as possible, and leaves `requests` empty. Requests for a
+    /// session that has ended are dropped.
     pub(crate) fn submit(
         &mut self,
         id: ConnectionId,
@@ -387,7 +405,7 @@ impl SessionTable {
         now: Instant,
     ) {
         match self.sessions.get_mut(&id) {
-            // The input of a half-closed client is used up; one that is to leave is not heard.
+            // A session accepts no requests once its input has ended or it is closing.
             Some(session) if !session.input_ended && !session.closing => {
                 for request in requests.drain(..) {
                     session.push(request);
@@ -398,8 +416,8 @@ impl SessionTable {
         }
     }
 
-    /// The client shut its sending side, which was noticed before its input was read to the end:
-    /// nothing of it waits for a job any more.
+    /// Handles a half-close that was detected before all of the client's input was read. The session's reserves no
+    /// longer block.
     pub(crate) fn on_hang_up(&mut self, id: ConnectionId, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&id)
             && !session.has_hung_up
@@ -409,7 +427,7 @@ impl SessionTable {
         }
     }
 
-    /// The client shut its sending side and its input is used up.
+    /// Handles the end of the client's input. The session closes once all its requests are answered.
     pub(crate) fn on_input_ended(&mut self, id: ConnectionId, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&id)
             && !session.input_ended
@@ -422,13 +440,16 @@ impl SessionTable {
         }
     }
 
-    /// Lets a connection do what it can do now, and puts what it is told on its line.
+    /// Advances a session as far as possible, queues its replies, and closes it if it is finished.
+    ///
+    /// If `timeout_cutoff` is set, requests that have been waiting since then or longer fail instead of being
+    /// submitted.
     fn drive(&mut self, id: ConnectionId, now: Instant, timeout_cutoff: Option<Instant>) {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };
         session.dirty = false;
-        // A router applies the rules of a drain itself.
+        // Routed sessions are exempt, because their router applies the drain rules itself.
         if self.drain.is_some() && session.kind != SessionKind::Routed {
             session.quiet_since = Some(now);
         }
@@ -464,7 +485,7 @@ impl SessionTable {
         self.wake_forwarder_if_ready();
     }
 
-    /// The leader hears this origin: its clients may be told of more.
+    /// Records a delivery lease from the leader, and releases the withheld replies that it covers.
     pub(crate) fn extend_delivery_lease(
         &mut self,
         incarnation: IncarnationId,
@@ -486,8 +507,8 @@ impl SessionTable {
         }
     }
 
-    /// Whether a session may be waiting for a reply. A node with many sessions is assumed to have one, because this is
-    /// checked for every log entry.
+    /// Returns whether a session may be waiting for a reply. A node with many sessions is assumed to have one, because
+    /// this is called often and must be cheap.
     pub(crate) fn may_have_waiting_client(&self) -> bool {
         const SESSIONS_SCANNED_MAX: usize = 64;
         !self.outbound.batches.inflight.is_empty()
@@ -508,8 +529,9 @@ impl SessionTable {
         }
     }
 
-    /// The next batch to hand over, with its seq; from now on both are fixed. `None` while nothing
-    /// waits, or as many as may be are in flight; then the forwarder is woken later.
+    /// Returns the next batch to send and its sequence number, neither of which can change afterwards.
+    ///
+    /// Returns `None` if no batch may be sent now. The forwarder is then woken when one is ready.
     pub(crate) fn send_next(&mut self, incarnation: IncarnationId) -> Option<(u64, Bytes)> {
         let batch = match self.phase {
             Phase::Open(current) if current == incarnation => {
@@ -521,7 +543,7 @@ impl SessionTable {
         batch.map(|batch| (batch.seq, batch.bytes.clone()))
     }
 
-    /// Everything handed over and not applied, in order: how a new stream starts.
+    /// Returns the sent and unapplied batches, in order. A new stream starts by resending them.
     pub(crate) fn inflight_batches(&self, incarnation: IncarnationId) -> Vec<(u64, Bytes)> {
         match self.phase {
             Phase::Open(current) if current == incarnation => self
@@ -535,7 +557,7 @@ impl SessionTable {
         }
     }
 
-    /// A read is made.
+    /// Replies to a read, unless it has timed out or its session has ended.
     pub(crate) fn complete_read(&mut self, read: &PendingRead, reply: SessionReply, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&read.connection)
             && let Some(index) = session.slot_index(read.slot)
@@ -547,7 +569,8 @@ impl SessionTable {
         }
     }
 
-    /// Something is ready for a poll, so it goes through the log.
+    /// Submits a zero-timeout reserve through the log, because a read cannot answer it: a job is ready, or the session
+    /// has reservations.
     pub(crate) fn submit_poll(&mut self, read: &PendingRead, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&read.connection)
             && let Some(index) = session.slot_index(read.slot)
@@ -559,7 +582,7 @@ impl SessionTable {
         }
     }
 
-    /// Submits a claim again, because the job has lost the holder that it was waiting for.
+    /// Submits a claim again, because the job's holder no longer prevents it.
     pub(crate) fn retry_claim(&mut self, read: &PendingRead, now: Instant) {
         if self.is_read_pending(read)
             && let Some(session) = self.sessions.get_mut(&read.connection)
@@ -570,7 +593,7 @@ impl SessionTable {
         }
     }
 
-    /// Whether somebody still waits for a read.
+    /// Returns whether the session is still waiting for this read.
     pub(crate) fn is_read_pending(&self, read: &PendingRead) -> bool {
         self.sessions.get(&read.connection).is_some_and(|session| {
             session
@@ -589,14 +612,13 @@ impl SessionTable {
         }
     }
 
-    /// Sessions of this kind.
     pub(crate) fn sessions_of_kind(&self, kind: SessionKind) -> Vec<ConnectionId> {
         let sessions = self.sessions.values();
         let matching = sessions.filter(|session| session.kind == kind);
         matching.map(|session| session.id).collect()
     }
 
-    /// Sessions, and batches that are not applied.
+    /// Returns the number of sessions and the number of unapplied batches.
     pub(crate) fn outstanding(&self) -> (usize, usize) {
         let batches = &self.outbound.batches;
         (
@@ -605,7 +627,7 @@ impl SessionTable {
         )
     }
 
-    /// Kicks that have rested enough go on. When the next one will have.
+    /// Continues the kicks whose pause has ended, and returns when the next pause ends.
     pub(crate) fn resume_throttled_kicks(&mut self, now: Instant) -> Option<Instant> {
         let due: Vec<_> = self
             .throttled_kicks
@@ -620,12 +642,12 @@ impl SessionTable {
             .min()
     }
 
-    /// Whether anything may come to be overdue.
+    /// Returns whether any batch or read is pending, and could therefore time out.
     pub(crate) fn has_pending_work(&self) -> bool {
         self.outstanding().1 > 0 || !self.active_reads.is_empty()
     }
 
-    /// Connections of this node that use and that watch `tube`.
+    /// Returns the numbers of local sessions that use and that watch `tube`.
     pub(crate) fn tube_ref_counts(&self, tube: &trellis_types::TubeName) -> (u64, u64) {
         self.outbound.tubes.counts(tube)
     }

@@ -1,4 +1,7 @@
-//! The origin as a value: copied, compared and driven step by step, without tasks or a clock.
+//! Exposes the session table to the model checker, which clones it, hashes it and drives it step by step.
+//!
+//! Methods described as *mutations* break a rule of the design on purpose, to prove that the model checker detects the
+//! violation.
 
 use std::{
     hash::{Hash, Hasher},
@@ -19,43 +22,43 @@ use crate::{Budget, CloseReason, ReplyQueue, ReplySink, SessionReply, SessionReq
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a client of this node is told.
+/// Something that a client receives from the node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClientOutput {
-    /// An answer: its word, and the job it names (0 if none).
+    /// A reply: its protocol keyword, and its job ID or watch count (0 if it has neither).
     Reply(&'static str, u64),
-    /// The end of its session.
+    /// The end of the session.
     Closed(CloseReason),
 }
 
-/// A poll that waits for a read.
+/// A zero-timeout reserve that is waiting for a read.
 #[derive(Clone, Debug)]
 pub struct PendingPoll {
     read: PendingRead,
-    /// What it watches.
+    /// The tubes that the client watches.
     pub tubes: Vec<TubeName>,
 }
 
 impl PendingPoll {
-    /// What tells it from other polls of its origin.
+    /// Returns the session and slot number, which identify the poll within its incarnation.
     pub fn key(&self) -> (ConnectionId, u64) {
         (self.read.connection, self.read.slot)
     }
 }
 
-/// One node's side of the protocol between sessions and leader: the product's own, as a value.
+/// The production session table, wrapped so that the model checker can clone and hash it.
 ///
-/// Nothing but polls and holders may be read through it, and every moment is `now` milliseconds after a
-/// beginning that all of one world share.
+/// The only reads that it supports are polls and checks of a job's holder. Every `now` parameter is in milliseconds
+/// since a start time that all simulated nodes share.
 pub struct ModelSessionTable {
     table: SessionTable,
     start: Instant,
     outputs: Arc<Mutex<Vec<(ConnectionId, ClientOutput)>>>,
-    /// Polls that have turned up.
+    /// The polls that the table has started and the caller has not taken yet.
     pub polls: Vec<PendingPoll>,
-    /// Claims that wait for the fate of their job's holder.
+    /// The claims that are waiting to learn whether their job's holder still exists.
     claims: Vec<(PendingRead, JobId, SessionId)>,
-    /// Whether the forwarder has been woken and has not found everything handed since.
+    /// Whether the forwarder has been woken, and has not yet run out of batches to send.
     pub forwarder_awake: bool,
 }
 
@@ -91,7 +94,7 @@ impl BodyStore for NoBodies {
     }
 }
 
-/// An answer as a word and the job it names.
+/// Reduces a reply to its protocol keyword and its job ID or watch count.
 pub(crate) fn summarize_reply(reply: &SessionReply) -> (&'static str, u64) {
     match reply {
         SessionReply::Inserted(job) => ("INSERTED", job.0),
@@ -116,7 +119,7 @@ impl ModelSessionTable {
     /// How long reservations are orphaned, in milliseconds.
     pub const ORPHAN_MS: u64 = 10_000;
 
-    /// An origin without a run, in a world that began at `begin`.
+    /// Creates a table without an incarnation. `start` is the instant at which `now` is zero.
     pub fn new(start: Instant) -> Self {
         let mut table = SessionTable::new(Arc::new(Budget::default()), COMMIT_TIMEOUT, 100);
         table.outbound.supports_orphans = true;
@@ -135,7 +138,7 @@ impl ModelSessionTable {
         self.start + Duration::from_millis(now)
     }
 
-    /// What follows from anything is done at once: lines are delivered, polls are kept.
+    /// Executes the table's effects: delivers replies, and stores reads for the caller to complete.
     fn run_effects(&mut self) {
         let effects = self.table.take_effects();
         for reply_queue in effects.reply_queues {
@@ -169,26 +172,25 @@ impl ModelSessionTable {
         self.run_effects();
     }
 
-    /// Whether nothing follows from what happened last: nobody has heard anything, no poll has
-    /// turned up, and there is an origin.
+    /// Returns whether the node has an incarnation, and no poll or client output is waiting to be taken.
     pub fn is_quiescent(&self) -> bool {
         self.polls.is_empty()
             && self.current_incarnation().is_some()
             && self.outputs.lock().is_empty()
     }
 
-    /// What clients have heard since this was last asked.
+    /// Returns what clients have received since the last call.
     pub fn take_outputs(&mut self) -> Vec<(ConnectionId, ClientOutput)> {
         std::mem::take(&mut self.outputs.lock())
     }
 
-    /// A run has been drawn and synced.
+    /// Starts a new incarnation, which must then be opened through the log.
     pub fn begin_opening(&mut self, incarnation: IncarnationId) {
         self.table.begin_opening(incarnation);
         self.run_effects();
     }
 
-    /// The origin that serves sessions.
+    /// Returns the incarnation if it is open.
     pub fn open_incarnation(&self) -> Option<IncarnationId> {
         match self.table.phase() {
             Phase::Open(incarnation) => Some(incarnation),
@@ -196,7 +198,7 @@ impl ModelSessionTable {
         }
     }
 
-    /// The origin that is or wants to be open.
+    /// Returns the incarnation, whether it is open or still opening.
     pub fn current_incarnation(&self) -> Option<IncarnationId> {
         match self.table.phase() {
             Phase::Open(incarnation) | Phase::Opening(incarnation) => Some(incarnation),
@@ -204,7 +206,7 @@ impl ModelSessionTable {
         }
     }
 
-    /// A new client.
+    /// Opens a beanstalkd session, or returns `None` if the table refuses it.
     pub fn connect(&mut self) -> Option<ConnectionId> {
         let id = ConnectionId(self.table.last_connection_id + 1);
         let reply_queue = self.new_reply_queue(id);
@@ -218,35 +220,34 @@ impl ModelSessionTable {
         }))
     }
 
-    /// A client says something.
+    /// Submits one request from a client.
     pub fn submit(&mut self, id: ConnectionId, request: SessionRequest, now: u64) {
         let now = self.instant_at(now);
         self.table.submit(id, &mut vec![request], now);
         self.run_effects();
     }
 
-    /// A client shut its sending side, and its input is not used up.
+    /// Reports that a client has half-closed, although some of its input is still unread.
     pub fn on_hang_up(&mut self, id: ConnectionId, now: u64) {
         let now = self.instant_at(now);
         self.table.on_hang_up(id, now);
         self.run_effects();
     }
 
-    /// A client shut its sending side, and its input is used up.
+    /// Reports that a client has half-closed and that all its input has been read.
     pub fn on_input_ended(&mut self, id: ConnectionId, now: u64) {
         let now = self.instant_at(now);
         self.table.on_input_ended(id, now);
         self.run_effects();
     }
 
-    /// A client is gone.
+    /// Reports that a client has disconnected.
     pub fn disconnect(&mut self, id: ConnectionId) {
         self.table.disconnect(id);
         self.run_effects();
     }
 
-    /// What one entry of the log did.
-    /// It is of that term, and `machine` has applied it last.
+    /// Processes the events of the entry that `machine` has just applied. `term` is the entry's term.
     pub fn on_entry_applied(&mut self, events: &[Event], term: u64, machine: &Machine, now: u64) {
         let now = self.instant_at(now);
         let entry = apply::AppliedEntry {
@@ -259,7 +260,7 @@ impl ModelSessionTable {
         self.run_effects();
     }
 
-    /// The leader of that term hears this origin: clients may be told of what was given up to `until`.
+    /// Passes on a delivery lease, given as its term and expiry.
     pub fn extend_delivery_lease(
         &mut self,
         incarnation: IncarnationId,
@@ -273,32 +274,32 @@ impl ModelSessionTable {
         self.run_effects();
     }
 
-    /// In which term it was last told so, and until when.
+    /// Returns the term and expiry of the current delivery lease.
     pub fn delivery_lease(&self) -> (u64, Timestamp) {
         let DeliveryLease { term, expiry } = self.table.delivery.lease();
         (term, expiry)
     }
 
-    /// A snapshot replaced the state.
+    /// Reports that a snapshot has replaced the state machine.
     pub fn on_snapshot_installed(&mut self, machine: &Machine) {
         self.table.on_snapshot_installed(machine);
         self.run_effects();
     }
 
-    /// All sessions are given up.
+    /// Closes all sessions and gives up the incarnation.
     pub fn fence(&mut self) {
         self.table.fence(CloseReason::Fenced);
         self.run_effects();
     }
 
-    /// Time has passed without anything happening.
+    /// Fails the requests that have exceeded the commit timeout at `now`.
     pub fn check_timeouts(&mut self, now: u64) {
         let now = self.instant_at(now);
         self.table.check_timeouts(now);
         self.run_effects();
     }
 
-    /// The next batch to hand over, with its seq.
+    /// Returns the next batch to send, with its sequence number.
     pub fn send_next(&mut self) -> Option<(u64, Bytes)> {
         let batch = self
             .open_incarnation()
@@ -307,20 +308,20 @@ impl ModelSessionTable {
         batch
     }
 
-    /// Everything handed over and not applied, in order.
+    /// Returns the sent and unapplied batches, in order.
     pub fn inflight_batches(&self) -> Vec<(u64, Bytes)> {
         self.open_incarnation()
             .map(|incarnation| self.table.inflight_batches(incarnation))
             .unwrap_or_default()
     }
 
-    /// Rises whenever the stream that is open is not to be trusted any more.
+    /// Returns a counter that increases whenever the forward stream must be reopened.
     pub fn stream_resets(&self) -> u64 {
         self.table.stream_resets()
     }
 
-    /// Polls for which something is ready in `machine` go through the log, as wherever they turn
-    /// up. The rest is kept.
+    /// Submits each poll through the log if `machine` has a job ready for it or its session has reservations, as a real
+    /// node does. The other polls stay pending.
     pub fn submit_ready_polls(&mut self, machine: &Machine, now: u64) {
         let Some(incarnation) = self.open_incarnation() else {
             self.polls.clear();
@@ -346,7 +347,7 @@ impl ModelSessionTable {
         self.polls = remaining;
     }
 
-    /// These polls have found nothing ready.
+    /// Replies `TIMED_OUT` to these polls.
     pub fn time_out_polls(&mut self, polls: Vec<PendingPoll>, now: u64) {
         let now = self.instant_at(now);
         for poll in polls {
@@ -356,30 +357,30 @@ impl ModelSessionTable {
         self.run_effects();
     }
 
-    /// Sessions that are open: whether each waits for nothing but the end of a wait; `None` if
-    /// nothing of it is unanswered.
+    /// Lists the open sessions, each with whether it is waiting only for a blocked reserve. The flag is `None` if the
+    /// session has no unanswered request.
     pub fn sessions(&self) -> impl Iterator<Item = (ConnectionId, Option<bool>)> + '_ {
         let sessions = self.table.sessions.iter();
         sessions.map(|(id, session)| (*id, session.is_only_blocked()))
     }
 
-    /// Whether that session is open.
+    /// Returns whether the session is open.
     pub fn has_session(&self, id: ConnectionId) -> bool {
         self.table.sessions.contains_key(&id)
     }
 
-    /// Batches that are not applied.
+    /// Returns the number of unapplied batches, sent or not.
     pub fn unapplied_batches(&self) -> usize {
         self.table.outstanding().1
     }
 
-    /// Sessions that use or watch `tube`.
+    /// Returns the number of sessions that use `tube` plus the number that watch it.
     pub fn tube_ref_count(&self, tube: &TubeName) -> u64 {
         let (using, watching) = self.table.tube_ref_counts(tube);
         using + watching
     }
 
-    /// Everything that decides what happens next; counters and metrics are not in it.
+    /// Hashes the state that determines the table's behavior in the model. Counters and metrics are excluded.
     pub fn fingerprint(&self, hash: &mut impl Hasher) {
         let table = &self.table;
         (
@@ -408,7 +409,7 @@ impl ModelSessionTable {
         }
     }
 
-    /// Breaks a rule: batches are made anew when a stream opens.
+    /// Mutation: merges the batches in flight into one before they are resent, which changes their bytes.
     pub fn rebatch_on_resend(&mut self) {
         let Some(incarnation) = self.open_incarnation() else {
             return;
@@ -426,7 +427,7 @@ impl ModelSessionTable {
         }
     }
 
-    /// Breaks a rule: nothing is held back behind a reserve that may be parked.
+    /// Mutation: lets sessions use later batches while a reserve may be blocked.
     pub fn ignore_blocking_batch(&mut self, now: u64) {
         let now = self.instant_at(now);
         let ids: Vec<ConnectionId> = self.table.sessions.keys().copied().collect();
@@ -439,19 +440,19 @@ impl ModelSessionTable {
         self.run_effects();
     }
 
-    /// Breaks a rule: what a half-closed session submits again waits like anything else.
+    /// Mutation: lets the resubmitted reserves of a half-closed session block.
     pub fn forget_hang_up(&mut self) {
         for session in self.table.sessions.values_mut() {
             session.has_hung_up = false;
         }
     }
 
-    /// Breaks a rule: a reference is believed to be set although its TubeRef is under way.
+    /// Mutation: treats tube references as set although their commands are not applied yet.
     pub fn assume_tube_refs_applied(&mut self) {
         self.table.outbound.tubes.assume_applied();
     }
 
-    /// Breaks a rule: clients are served before the origin is opened.
+    /// Mutation: serves clients before the incarnation is open.
     pub fn open_early(&mut self) {
         if let Some(incarnation) = self.current_incarnation() {
             self.table.on_incarnation_opened(incarnation);

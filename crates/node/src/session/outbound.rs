@@ -1,3 +1,5 @@
+//! The outgoing side of the session table: batches, tube references and the memory that they use.
+
 use std::{sync::Arc, time::Instant};
 
 use trellis_queue::BatchItem;
@@ -9,14 +11,14 @@ use super::{
 };
 use crate::Budget;
 
-/// What goes from this origin to the leader: batches, and among them its tube references.
+/// The state that sessions modify when they submit commands.
 pub(crate) struct Outbound {
     pub(crate) batches: BatchQueue,
     pub(crate) tubes: TubeRefs,
     pub(crate) budget: Arc<Budget>,
-    /// Whether the cluster understands [`Rider::Identify`].
+    /// Whether the cluster's feature level supports [`PendingItem::Identify`].
     pub(crate) supports_identify: bool,
-    /// Whether the cluster has orphaned reservations and understands the commands that go with them.
+    /// Whether the cluster's feature level supports orphaned reservations, claims and kept pauses (ADR 0021).
     pub(crate) supports_orphans: bool,
 }
 
@@ -31,7 +33,7 @@ impl Outbound {
         }
     }
 
-    /// Puts an item into the growing batch and returns that batch's number.
+    /// Charges `bytes` to the budget and adds an item to a batch. Returns the batch's ID.
     pub(crate) fn push(
         &mut self,
         item: &BatchItem,
@@ -43,7 +45,8 @@ impl Outbound {
         self.batches.push(item, pending, waiting_since, bytes)
     }
 
-    /// Sets or clears a reference; perhaps a slot waits for it.
+    /// Submits a command that sets or clears this incarnation's reference to `tube`, and returns its batch's ID.
+    /// `waiter` is the session and slot of a request that waits for it.
     pub(crate) fn submit_tube_ref(
         &mut self,
         tube: TubeName,
@@ -57,14 +60,15 @@ impl Outbound {
         self.push(&internal_item(&pending), pending, waiting_since, bytes)
     }
 
-    /// A session has lost interest in a tube; tells the machine if it was the last.
+    /// Removes one session's reference to a tube. Removing the last one also clears the replicated reference.
     pub(crate) fn remove_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) {
         if self.tubes.remove(tube, kind) {
             self.submit_tube_ref(tube.clone(), false, None, None);
         }
     }
 
-    /// As [`Self::lose`], for a session that the cluster has ended. Its client is expected back, so a pause is kept.
+    /// Like [`Self::remove_tube_ref`], for a session that the cluster has ended. Its client is expected to reconnect,
+    /// so the tube's pause is kept if the feature level allows it.
     pub(crate) fn abandon_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) {
         if !self.tubes.remove(tube, kind) {
             return;
@@ -77,7 +81,7 @@ impl Outbound {
         self.submit_tube_ref(tube.clone(), false, None, None);
     }
 
-    /// A session has its interest back that it had lost.
+    /// Undoes [`Self::remove_tube_ref`], and sets the replicated reference again if it may have been cleared.
     pub(crate) fn restore_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) {
         self.tubes.add(tube, kind);
         if !self.tubes.is_confirmed(tube) {
@@ -85,7 +89,7 @@ impl Outbound {
         }
     }
 
-    /// Forgets everything, for a new origin.
+    /// Discards all batches and tube references, because the incarnation has ended.
     pub(crate) fn reset(&mut self) {
         self.budget.release(self.batches.budget_bytes());
         self.batches.reset();

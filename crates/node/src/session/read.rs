@@ -1,21 +1,24 @@
+//! Reads that sessions ask the node to perform. They do not enter the log (design 8).
+
 use std::time::Instant;
 
 use trellis_types::{ConnectionId, JobId, SessionId, TubeName};
 
-/// A read that a connection waits for.
+/// A read that a session is waiting for.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingRead {
     pub(crate) connection: ConnectionId,
     pub(crate) slot: u64,
     pub(crate) query: ReadQuery,
-    /// When it could first be made.
+    /// When the read's commit timeout started.
     pub(crate) waiting_since: Instant,
 }
 
-/// What is to be read.
+/// What a read looks up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReadQuery {
-    /// Whether these tubes have nothing for a `reserve-with-timeout 0`.
+    /// Whether these tubes have no job for a zero-timeout reserve or pull. If so, the request needs no log entry
+    /// (design 6.2).
     Poll(Vec<TubeName>),
     Peek(JobId),
     PeekReady(TubeName),
@@ -25,6 +28,6 @@ pub(crate) enum ReadQuery {
     StatsTube(TubeName),
     Stats,
     ListTubes,
-    /// Whether the session that has reserved this job still exists. If not, the command claims the job again.
+    /// Whether the session that has reserved this job still exists. If it does not, the claim is submitted again.
     Holder(JobId, SessionId),
 }

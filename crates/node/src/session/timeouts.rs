@@ -1,3 +1,11 @@
+//! Fails requests that have waited longer than `commit_timeout`, usually because there is no majority (design 9).
+//!
+//! - A command in an unsent batch is withdrawn. It has no effect, and the session stays open.
+//! - A command that a leader may have received has an unknown outcome, so its session is closed. The batch is still
+//!   resent.
+//! - A read fails, and the session stays open.
+//! - A blocked reserve is not affected.
+
 use std::time::Instant;
 
 use trellis_types::ConnectionId;
@@ -10,8 +18,7 @@ use super::{
 use crate::{CloseReason, SessionReply};
 
 impl SessionTable {
-    /// Tells clients whose commands have waited too long (design 9): what no leader has is taken
-    /// back, of what a leader may have the outcome is unknown, what is parked stays.
+    /// Fails the requests that have timed out at `now`, and closes connections that have waited too long after `quit`.
     pub(crate) fn check_timeouts(&mut self, now: Instant) {
         let Some(cutoff) = now.checked_sub(self.commit_timeout) else {
             return;
@@ -53,7 +60,8 @@ impl SessionTable {
             match session.first_timed_out(cutoff, &self.outbound.batches) {
                 TimedOutRequest::None => {}
                 TimedOutRequest::Sent(index) => {
-                    // A guest is told by the end alone: to him an error means that nothing was done.
+                    // An API session gets only the close reason, because its frontend takes `InternalError` to mean
+                    // that the command had no effect.
                     if session.kind != SessionKind::Api {
                         session.slots[index].state =
                             RequestState::Done(SessionReply::InternalError);
@@ -62,7 +70,7 @@ impl SessionTable {
                     self.close(id, Some(CloseReason::OutcomeUnknown));
                 }
                 TimedOutRequest::Read => {
-                    // The log has already shown that another session had the job.
+                    // A claim gets `NOT_FOUND`, because the log has already shown that another session had the job.
                     let reply = match session.slots[0].holder {
                         Some(_) => SessionReply::NotFound,
                         None => SessionReply::InternalError,
@@ -78,7 +86,7 @@ impl SessionTable {
             }
         }
         for batch in &mut self.outbound.batches.inflight {
-            // Whoever waited for it has been told.
+            // The sessions with timed-out requests in this batch are closed, so only the remaining requests count.
             if is_expired(batch.oldest_waiting_since) {
                 batch.oldest_waiting_since = None;
                 batch.oldest_waiting_since = oldest_waiting_since(&batch.items, &self.sessions);
@@ -88,8 +96,8 @@ impl SessionTable {
             let sessions = &self.sessions;
             let freed_bytes = self.outbound.batches.rebuild_unsent(|batch, id, slot| {
                 let Some(session) = sessions.get(&id) else {
-                    // Its client is gone; what it had submitted is still carried out. It cannot
-                    // be encoded again, though: nobody remembers it.
+                    // The session has ended. Its command cannot be encoded again without the session's slot, so it is
+                    // dropped.
                     return None;
                 };
                 session.unsent_command(session.slot_index(slot)?, batch)
@@ -102,12 +110,12 @@ impl SessionTable {
     }
 }
 
-/// What has waited too long in one connection.
+/// The state of a session's first request that has timed out.
 enum TimedOutRequest {
     None,
-    /// A leader may have it.
+    /// The request at this index is in a batch that a leader may have received.
     Sent(usize),
-    /// No leader has it, nor anything behind it.
+    /// The request at this index is in an unsent batch, so it and all later requests can be withdrawn.
     Unsent(usize),
     Read,
 }

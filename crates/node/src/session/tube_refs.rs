@@ -1,3 +1,9 @@
+//! Counts the local references to tubes, so that only the first and the last need a log entry.
+//!
+//! A tube exists while it has jobs or references. The state machine stores one reference per incarnation and tube. The
+//! node sets it when a session starts to use or watch the tube, and clears it when the last one stops. The `default`
+//! tube always exists and needs no reference. See design 7.8.
+
 #[cfg(feature = "model")]
 mod model;
 
@@ -7,10 +13,7 @@ use trellis_types::TubeName;
 
 use crate::TubeRefChange;
 
-/// The tubes that this node's sessions use or watch, and what the machine knows of that.
-///
-/// A tube exists while it has jobs or references; the machine keeps (origin, tube). Each node tells
-/// only its own 0 → 1 and 1 → 0. Source: design 7.8.
+/// The tubes that this node's sessions use or watch, and the state of their replicated references.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TubeRefs(HashMap<TubeName, TubeRefState>);
 
@@ -18,13 +21,13 @@ pub(crate) struct TubeRefs(HashMap<TubeName, TubeRefState>);
 struct TubeRefState {
     using: u32,
     watching: u32,
-    /// TubeRefs of this tube, set or clear, that are not applied yet.
+    /// The number of unapplied commands that set or clear the replicated reference.
     unapplied: u32,
-    /// What the last applied one said.
+    /// Whether the replicated reference was set after the latest applied command.
     referenced: bool,
 }
 
-/// How a session is interested in a tube.
+/// Whether a session refers to a tube through `use` or through `watch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum TubeRefKind {
     Use,
@@ -41,8 +44,8 @@ impl TubeRefKind {
 }
 
 impl TubeRefs {
-    /// Whether a `use` or `watch` of the tube may be answered at once: the reference is applied
-    /// and nothing is under way that could take it back.
+    /// Returns whether a `use` or `watch` of the tube can be answered at once. That requires a replicated reference
+    /// that no unapplied command could change.
     pub(crate) fn is_confirmed(&self, tube: &TubeName) -> bool {
         tube.is_default()
             || self
@@ -59,7 +62,7 @@ impl TubeRefs {
         }
     }
 
-    /// Whether this was the last interest, so that the reference is to be cleared.
+    /// Removes one local reference, and returns whether the caller must clear the replicated one.
     pub(crate) fn remove(&mut self, tube: &TubeName, kind: TubeRefKind) -> bool {
         let Some(refs) = self.0.get_mut(tube) else {
             return false;
@@ -73,19 +76,19 @@ impl TubeRefs {
             return false;
         }
         if is_last && refs.unapplied == 0 && !refs.referenced {
-            // It never came to a reference.
+            // The replicated reference is not set, so there is nothing to clear.
             self.0.remove(tube);
             return false;
         }
         is_last
     }
 
-    /// A TubeRef is on its way.
+    /// Records that a command that sets or clears the reference was submitted.
     pub(crate) fn on_submitted(&mut self, tube: &TubeName) {
         self.0.entry(tube.clone()).or_default().unapplied += 1;
     }
 
-    /// A TubeRef was applied; `held` says whether the machine has the reference now.
+    /// Records that a command for the reference was applied. `referenced` is whether the reference is now set.
     pub(crate) fn on_applied(&mut self, tube: &TubeName, referenced: bool) {
         let Some(refs) = self.0.get_mut(tube) else {
             return;
@@ -97,7 +100,7 @@ impl TubeRefs {
         }
     }
 
-    /// Sessions that use and that watch the tube.
+    /// Returns the numbers of sessions that use and that watch the tube.
     pub(crate) fn counts(&self, tube: &TubeName) -> (u64, u64) {
         self.0
             .get(tube)

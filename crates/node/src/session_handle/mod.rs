@@ -1,3 +1,5 @@
+//! The handle through which a frontend drives one session.
+
 use std::{future::Future, sync::Arc};
 
 use trellis_types::ConnectionId;
@@ -8,17 +10,18 @@ use crate::{
     groups::{RouterHandle, RouterInput},
 };
 
-/// One client of this node. Dropping it ends the session: its wait goes, its holds return.
+/// A frontend's handle to one session. Dropping it ends the session, including its blocked reserve and its
+/// reservations.
 ///
-/// All methods may be called from any task; the answers come on the connection's
-/// [`ReplySink`](crate::ReplySink).
+/// The methods may be called from any task. Replies arrive at the session's [`ReplySink`](crate::ReplySink).
 pub struct Session {
     id: ConnectionId,
     reply_queue: Arc<ReplyQueue>,
     context: Arc<NodeContext>,
-    /// Once there are several groups.
+    /// In a sharded cluster, the channel to the client's router, which then receives all requests.
     routing: Option<RouterHandle>,
-    /// Whether dropping it means that its client has disconnected, which fails the messages that it holds.
+    /// Whether dropping the handle means that the client has disconnected. That counts as a failed delivery of the
+    /// messages that it has reserved.
     pub(crate) drop_is_disconnect: bool,
 }
 
@@ -37,7 +40,7 @@ impl Session {
         }
     }
 
-    /// A client whose commands go through a router.
+    /// Creates a handle for a client whose requests go through a router.
     pub(crate) fn routed(
         id: ConnectionId,
         reply_queue: Arc<ReplyQueue>,
@@ -53,13 +56,14 @@ impl Session {
         }
     }
 
-    /// Its number among this node's connections; never used again.
+    /// Returns the session's connection ID, which this process does not reuse.
     pub fn id(&self) -> ConnectionId {
         self.id
     }
 
-    /// Submits all whole commands of one read, in order, and leaves `calls` empty. What can be
-    /// answered at once is delivered before this returns. Never waits.
+    /// Submits requests in order, without waiting, and leaves `requests` empty.
+    ///
+    /// Replies that need neither the log nor a read may reach the sink before this returns.
     pub fn submit(&self, requests: &mut Vec<SessionRequest>) {
         if requests.is_empty() {
             return;
@@ -73,13 +77,13 @@ impl Session {
             .with_sessions(|table| table.submit(self.id, requests, now));
     }
 
-    /// Whether more may be read from this connection now: its pipeline and the whole node have room
-    /// (design 11).
+    /// Returns whether the frontend may read more requests. That requires capacity both in the session's pipeline and
+    /// in the node's budget (design 11).
     pub fn may_read(&self) -> bool {
         !self.reply_queue.is_full() && self.context.budget.has_capacity()
     }
 
-    /// Returns when [`Self::may_read`] is true. The socket is to be watched for hang-up meanwhile.
+    /// Waits until [`Self::may_read`] is true. The caller should watch the socket for a hang-up meanwhile.
     pub async fn wait_readable(&self) {
         while !self.may_read() {
             if self.reply_queue.is_full() {
@@ -90,15 +94,15 @@ impl Session {
         }
     }
 
-    /// Waits until a body of `bytes` may be read in. To be held until the put is submitted.
+    /// Waits until the node's budget has capacity for a body of `bytes`.
     pub fn admit_body(&self, bytes: usize) -> impl Future<Output = BudgetPermit> + Send + 'static {
-        // A body that needed the whole budget would wait for ever behind small ones.
+        // A body that needed the whole budget would be starved by smaller ones.
         let bytes = bytes.min(self.context.budget.max() / 2);
         self.context.budget.clone().admit(bytes)
     }
 
-    /// The client shut its sending side, but its input is not read to the end yet: whoever of it
-    /// waits for a job is answered now, and what is submitted from now on does not wait.
+    /// Reports that the client has half-closed, although some of its input is still unread. A blocked reserve is
+    /// canceled, and later reserves do not block.
     pub fn on_hang_up(&self) {
         if let Some(routing) = &self.routing {
             return routing.send(RouterInput::HungUp);
@@ -108,8 +112,8 @@ impl Session {
             .with_sessions(|table| table.on_hang_up(self.id, now));
     }
 
-    /// The client shut its sending side: what it has sent is carried out and answered, without
-    /// waiting for jobs; then the sink is closed. Nothing may be submitted after it.
+    /// Reports that the client has half-closed and that all its requests are submitted. They are executed without
+    /// blocking, and then the sink is closed. Later requests are dropped.
     pub fn on_input_ended(&self) {
         if let Some(routing) = &self.routing {
             return routing.send(RouterInput::HalfClosed);

@@ -1,24 +1,27 @@
+//! Derives the cluster's limits on jobs, tubes and body bytes from the memory and disks that its members report.
+
 use trellis_queue::{Key, Machine, Row, ServerView};
 use trellis_types::limits;
 
 use super::{DiskThreshold, MemberReport};
 
-/// Jobs that there may be for each tube. What a member says that it can hold leaves room for so many.
+/// The tube limit is the job limit divided by this. The job capacity that a member reports leaves memory for that many
+/// tubes.
 const JOBS_PER_TUBE: u64 = 7;
 
-/// The most that the cluster may have of what grows with its jobs: replicated settings.
+/// The replicated limits on how much the cluster may store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CapacityLimits {
-    /// Jobs: their heads are in every member's memory.
+    /// The maximum number of jobs. Every member keeps the metadata of all jobs in memory.
     pub(crate) jobs: u64,
-    /// Tubes: likewise, and each takes as much as two or three jobs.
+    /// The maximum number of tubes. They are also in memory, and each takes as much as two or three jobs.
     pub(crate) tubes: u64,
-    /// Bytes of bodies: they are on every member's disk.
+    /// The maximum total size of job bodies, which members store on disk.
     pub(crate) job_bytes: u64,
 }
 
 impl CapacityLimits {
-    /// Those in force.
+    /// Returns the limits that are currently in force.
     pub(crate) fn from_machine(machine: &Machine) -> Self {
         match machine.row(Key::Meta) {
             Some(Row::Meta(meta)) => Self {
@@ -30,11 +33,12 @@ impl CapacityLimits {
         }
     }
 
-    /// What they should be. `None` is a member that was not heard yet.
+    /// Returns the limits that suit these reports, given that `self` is in force. `None` stands for a member that has
+    /// not reported.
     ///
-    /// Memory is planned alike for all, so the smallest counts; a disk may be short by accident, so the
-    /// smallest of a majority does. Bodies count as they are and not as the disk compresses them: it
-    /// is promised no more than it has.
+    /// Every member must be able to hold all jobs in memory, so the smallest memory counts. One disk may be too small
+    /// by accident, so the limit on bodies follows the disks of a majority. It ignores compression, so that it never
+    /// promises more than a disk can hold.
     pub(crate) fn for_members(
         self,
         threshold: DiskThreshold,
@@ -52,7 +56,8 @@ impl CapacityLimits {
             .iter()
             .any(|report| reported_jobs_max(report).is_none())
         {
-            // One that was never heard, or is of an older version, may have less.
+            // A member that has not reported, or runs an older version, may have less memory, so the limit must not
+            // rise.
             jobs = jobs.min(self.jobs);
         }
         let disk = |report: &Option<MemberReport>| {
@@ -71,7 +76,8 @@ impl CapacityLimits {
         }
     }
 
-    /// Which of them is reached, in words.
+    /// Returns a message if the cluster has reached its job limit, or has no space left for a body of the default
+    /// maximum size.
     pub(crate) fn reached_limit(self, server: &ServerView) -> Option<String> {
         let jobs = server.ready + server.reserved + server.delayed + server.buried;
         let body_bytes_max = u64::from(limits::BODY_BYTES_DEFAULT);

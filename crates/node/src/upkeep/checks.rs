@@ -1,3 +1,5 @@
+//! The health checks behind the liveness, readiness and startup probes.
+
 use std::{sync::atomic::Ordering, time::Duration};
 
 use serde::Serialize;
@@ -6,14 +8,14 @@ use trellis_consensus::Consensus;
 use super::{CapacityLimits, status::puts_refused_reason};
 use crate::membership::{ClusterContext, Stage};
 
-/// A runtime that has not turned for so long is dead.
+/// The process is not live if its maintenance loop has not run for this long.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// A node whose state is further behind the leader's is not ready, in entries: about ten seconds
-/// of a busy cluster.
+/// A node is not ready if its applied index trails the leader's by more entries than this. That is about ten seconds in
+/// a busy cluster.
 const READY_LAG_MAX: u64 = 5_000;
 
-/// The names of all checks, in the order in which they are told.
+/// The names of all checks, in the order in which they are reported.
 pub const CHECKS: [&str; 11] = [
     "runtime",
     "cluster",
@@ -28,35 +30,37 @@ pub const CHECKS: [&str; 11] = [
     "puts",
 ];
 
-/// How a node is, for probes. Source: design 9.
+/// The results of a node's health checks. See design 9.
 #[derive(Clone, Debug, Serialize)]
 pub struct Health {
-    /// The process works; if not, it should be killed. Says nothing of leader, peers or room.
+    /// Whether the process is working. If not, it should be killed. This does not depend on the leader, peers or disk
+    /// space.
     pub live: bool,
-    /// It serves clients: listeners open, and a counting leader heard within 5 s, or within
-    /// `commit_timeout` where that is less.
+    /// Whether all checks pass, so that clients should be sent to this node. Among other things, its listeners are open
+    /// and it has had recent contact with a valid leader (design 9.2).
     pub ready: bool,
-    /// Storage is open and the log replayed. Says nothing of joining or of a leader.
+    /// Whether storage is open and the log has been replayed. The node need not have joined a cluster or found a
+    /// leader.
     pub started: bool,
-    /// It is on its way out: no new clients, please.
+    /// Whether the node is draining, and so should get no new clients.
     pub draining: bool,
-    /// Every check, in a fixed order.
+    /// Every check, in the order of [`CHECKS`].
     pub checks: Vec<Check>,
 }
 
-/// One line of a probe's answer.
+/// The result of one health check.
 #[derive(Clone, Debug, Serialize)]
 pub struct Check {
-    /// Its fixed name.
+    /// One of the names in [`CHECKS`].
     pub name: &'static str,
-    /// Whether it passed.
+    /// Whether the check passed.
     pub ok: bool,
-    /// What was found.
+    /// A description of what the check found.
     pub found: String,
 }
 
 impl Health {
-    /// What was found by the checks that failed.
+    /// Returns the descriptions of the checks that failed.
     pub fn reasons(&self) -> impl Iterator<Item = &str> {
         self.checks
             .iter()
@@ -69,7 +73,7 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
     let stage = context.stage.borrow().clone();
     let draining = *context.draining.borrow();
     let heartbeat_age = crate::since(*context.last_heartbeat.lock());
-    // One that was removed may wait for its end: a new start would bring it back.
+    // A removed node stays live while it waits to be stopped. A restart by its supervisor could make it join again.
     let live = heartbeat_age < HEARTBEAT_AGE_MAX
         && !matches!(&stage, Stage::Stopped(reason) if !reason.is_removal());
     let mut checks = vec![Check {
@@ -134,7 +138,7 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
             None => "not quarantined".to_owned(),
         },
     });
-    // The leader's word stands while nobody can tell; it is said that it is in doubt.
+    // During an unresolved divergence the leader keeps serving, so its check passes but still shows the message.
     let divergence = context.unresolved_divergence.lock().clone();
     checks.push(Check {
         name: "digest",
@@ -160,7 +164,7 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
     }
 }
 
-/// Whether the cluster goes on without this node for want of disk.
+/// Fails if this node is excluded for lack of disk space, or has no space for a snapshot that it needs.
 fn disk_check(context: &ClusterContext) -> Check {
     const MIB: u64 = 1024 * 1024;
     let own_row = context.member_table.get(context.id());
@@ -191,7 +195,8 @@ fn disk_check(context: &ClusterContext) -> Check {
     }
 }
 
-/// Whether puts are taken. A node whose cluster takes none is ready all the same: for all else.
+/// Reports whether puts are accepted. This check always passes, because a node that refuses puts can still serve all
+/// other commands.
 fn puts_check(context: &ClusterContext) -> Check {
     let refused = context.consensus.get().and_then(|consensus| {
         let (server, capacity) = consensus
@@ -208,8 +213,8 @@ fn puts_check(context: &ClusterContext) -> Check {
     }
 }
 
-/// Whether a leader that counts was heard lately enough. A leader hears itself for a while after it
-/// has lost its majority; what counts is when that last acknowledged it.
+/// Checks for recent contact with a valid leader. A leader keeps receiving its own pings for a while after it has lost
+/// its majority, so the age of its last quorum acknowledgement also counts.
 pub(super) fn leader_check(context: &ClusterContext) -> Check {
     let data_plane = context.data_plane.get();
     let contact_age = context.leader_contact_age();
@@ -234,7 +239,8 @@ pub(super) fn leader_check(context: &ClusterContext) -> Check {
     }
 }
 
-/// Entries that the leader has applied, as far as it has told, and this node has not.
+/// The number of entries that this node has not applied, among those that it knows to be committed or applied by the
+/// leader.
 fn apply_lag(context: &ClusterContext) -> u64 {
     let Some(consensus) = context.consensus.get() else {
         return 0;

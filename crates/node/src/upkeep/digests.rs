@@ -1,36 +1,38 @@
+//! Keeps the digests of this node's recent states, and selects those to include in a report.
+
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 
-/// Samples that are kept: a follower's report is compared while its index is still among them.
+/// The number of samples kept. The leader can compare a follower's sample with its own state only while it still has
+/// that index.
 const SAMPLES_MAX: usize = 4_096;
 
-/// The newest samples that a report tells of.
+/// A report includes this many of the newest samples.
 const NEWEST_REPORTED: usize = 4;
 
-/// And the newest at a multiple of each of these: two nodes that are apart by less than half of one
-/// most likely tell of the same.
+/// A report also includes the newest sample at a multiple of each of these. Two nodes whose applied indexes differ by
+/// less than half a multiple probably report the same index.
 const INDEX_MULTIPLES: [u64; 4] = [16, 128, 1_024, 2_048];
 
-/// The state's digest behind an applied entry.
+/// The digest of the state after an entry was applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DigestSample {
-    /// The entry.
+    /// The index of that entry.
     pub index: u64,
-    /// The digest.
     pub digest: u64,
 }
 
-/// The newest digests of this node. Promise P7: the same applied index means the same state, and
-/// a digest proves it all the time.
+/// The digests of this node's most recent states. Comparing them with those of other nodes verifies that equal applied
+/// indexes mean equal states (P7).
 #[derive(Debug, Default)]
 pub(crate) struct RecentDigests {
     samples: Mutex<VecDeque<DigestSample>>,
 }
 
 impl RecentDigests {
-    /// Notes the digest behind the entry `index`. Indexes ascend; an older one starts afresh
-    /// (a snapshot replaced the state).
+    /// Records the digest after the entry `index`. A lower index than the last means that the state was replaced, and
+    /// clears the earlier samples.
     pub(crate) fn record(&self, index: u64, digest: u64) {
         let mut samples = self.samples.lock();
         match samples.back() {
@@ -44,7 +46,7 @@ impl RecentDigests {
         samples.push_back(DigestSample { index, digest });
     }
 
-    /// The newest samples, at most `count`, oldest first.
+    /// Returns up to `count` of the newest samples, oldest first.
     pub(crate) fn newest(&self, count: usize) -> Vec<DigestSample> {
         let samples = self.samples.lock();
         samples
@@ -54,8 +56,8 @@ impl RecentDigests {
             .collect()
     }
 
-    /// What a report tells, oldest first: the newest, and some at round indexes, of which another
-    /// node that is not at the very same place tells, too.
+    /// Selects the samples for a report, oldest first: the newest ones, and some at round indexes, which a node at a
+    /// slightly different index also reports.
     pub(crate) fn report_samples(&self) -> Vec<DigestSample> {
         let samples = self.samples.lock();
         let newest_multiple_of = |step: u64| {
@@ -74,7 +76,7 @@ impl RecentDigests {
         reported
     }
 
-    /// This node's digest behind `index`, if it is still known.
+    /// Returns the digest after the entry `index`, if it is still kept.
     pub(crate) fn at(&self, index: u64) -> Option<u64> {
         let samples = self.samples.lock();
         let position = samples

@@ -1,36 +1,50 @@
+//! Decides how the cluster responds to low disk space. This module does no I/O.
+//!
+//! One full disk should not stop all puts, and a fast producer must not fill a disk between two checks. A voter becomes
+//! *low* when its free space falls below the [`DiskThreshold`], and recovers at 1.25 times the threshold.
+//!
+//! - While a majority of voters has space, a low voter is *excluded*: it accepts no entries or clients, as if it were
+//!   down, but still votes. It first gets a grace period to reclaim space ([`grace_budget`]).
+//! - If no majority has space, the low voters are needed. They keep participating, and the cluster refuses puts, so
+//!   that the remaining space is left for deletes.
+//! - Between checks, a [`write_budget`] limits the bytes of entries that may be written.
+//!
+//! Each node decides for itself from the table of member reports, so an exclusion is not replicated. See design 11.5
+//! and ADR 0009.
+
 use std::{collections::BTreeSet, time::Duration};
 
 use serde::Serialize;
 use trellis_types::NodeId;
 
-/// Room on the volume of a data folder, in bytes.
+/// The space on a data directory's volume, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct DiskSpace {
-    /// What an unprivileged process may still write.
+    /// The space that is available to an unprivileged process.
     pub free: u64,
-    /// The volume's size; 0 if unknown.
+    /// The size of the volume, or 0 if it is unknown.
     pub total: u64,
 }
 
 impl DiskSpace {
-    /// The same, or `None` if nobody has looked or told.
+    /// Returns `None` if the space has not been measured or reported.
     pub(crate) fn if_known(self) -> Option<Self> {
         (self.total != 0).then_some(self)
     }
 }
 
-/// Below how much free space a node counts as short of disk: the smaller of the two. What is left
-/// then is for deleting, and for what makes room.
+/// The free space below which a node is low on disk space. The smaller of the two values applies. The remaining space
+/// is a reserve for deletes, snapshots and compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskThreshold {
-    /// So many bytes.
+    /// The threshold in bytes.
     pub bytes: u64,
-    /// So many hundredths of the volume.
+    /// The threshold as a percentage of the volume's size.
     pub percent: u8,
 }
 
 impl Default for DiskThreshold {
-    /// 1 GiB, or 10 % of a volume where that is less.
+    /// Returns 1 GiB, or 10% of the volume if that is less.
     fn default() -> Self {
         Self {
             bytes: 1024 * 1024 * 1024,
@@ -44,18 +58,19 @@ impl DiskThreshold {
         self.bytes.min(space.total / 100 * u64::from(self.percent))
     }
 
-    /// Bytes of a volume that are not for the mark.
+    /// The size of the volume minus the threshold.
     pub(crate) fn usable_bytes(self, space: DiskSpace) -> u64 {
         space.total - self.bytes_for(space)
     }
 
-    /// From here on a volume has room for whatever comes: a quarter above the mark.
+    /// The free space at which a low volume has recovered: 1.25 times the threshold.
     pub(super) fn recovery_bytes(self, space: DiskSpace) -> u64 {
         let threshold = self.bytes_for(space);
         threshold.saturating_add(threshold / 4)
     }
 
-    /// Whether a volume is short: below the mark, or, once it was (`before`), below 1.25 × mark.
+    /// Whether the free space is below the threshold or, if the volume `was_low`, still below 1.25 times the threshold.
+    /// An unknown volume is not low.
     pub fn is_low(self, space: DiskSpace, was_low: bool) -> bool {
         let bound = if was_low {
             self.recovery_bytes(space)
@@ -65,12 +80,12 @@ impl DiskThreshold {
         space.total != 0 && space.free < bound
     }
 
-    /// Whether a volume may be short soon, so that it is to be looked at often.
+    /// Whether the free space is below four times the threshold, so that it should be measured more often.
     pub(crate) fn is_nearly_low(self, space: DiskSpace) -> bool {
         space.total != 0 && space.free < self.bytes_for(space).saturating_mul(4)
     }
 
-    /// Bytes above the mark; as many as there can be if nobody has told of the volume.
+    /// The free space above the threshold, or `u64::MAX` if the volume is unknown.
     fn headroom(self, space: DiskSpace) -> u64 {
         match space.if_known() {
             Some(space) => space.free.saturating_sub(self.bytes_for(space)),
@@ -79,14 +94,10 @@ impl DiskThreshold {
     }
 }
 
-/// What of the voters' disks follows for the cluster.
+/// Tracks which voters are low on disk space, and whether to exclude them or to refuse puts.
 ///
-/// A voter that is short alone is left out, as if it were down: the others have its jobs, and it
-/// must not stop them. Puts are refused when those with room are no majority; then the short ones
-/// are needed, and what is left of their disks is for deleting.
-///
-/// Every node looks for itself, at the same table. Keeps who is short, for the hysteresis and so
-/// that status and log can name them.
+/// Every node runs its own monitor on the same member table. The set of low voters is kept for hysteresis, and so that
+/// the status and log can name them.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
     low: BTreeSet<NodeId>,
@@ -94,8 +105,8 @@ pub(crate) struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// Looks at all voters; `None` is one that is not there. True if the list of who is short
-    /// changed.
+    /// Updates the monitor with every voter's disk space, which is `None` without a recent report. Returns whether the
+    /// set of low voters changed.
     pub(crate) fn update(
         &mut self,
         threshold: DiskThreshold,
@@ -110,35 +121,34 @@ impl DiskMonitor {
             .filter(|(id, space)| threshold.is_low(*space, self.low.contains(id)))
             .map(|(id, _)| id)
             .collect();
-        // One that is about to be short is nobody to go on with: all that fill alike cross the mark
-        // within moments, and none is to be left out then.
+        // A voter just above the threshold does not count as having space. Disks that fill at the same rate cross it
+        // within moments of each other, and none should be excluded then.
         let with_space = reported().filter(|(_, space)| !threshold.is_low(*space, true));
         self.refuses_puts = !low.is_empty() && with_space.count() <= voters.len() / 2;
         std::mem::replace(&mut self.low, low) != self.low
     }
 
-    /// Who is short.
     pub(crate) fn low_voters(&self) -> &BTreeSet<NodeId> {
         &self.low
     }
 
-    /// Whether puts should be refused.
+    /// Whether puts should be refused, because a voter is low and no majority has space.
     pub(crate) fn refuses_puts(&self) -> bool {
         self.refuses_puts
     }
 
-    /// Whether the cluster goes on without this voter.
+    /// Whether the cluster should continue without this voter, because it is low while a majority has space.
     pub(crate) fn should_exclude(&self, id: NodeId) -> bool {
         !self.refuses_puts && self.low.contains(&id)
     }
 }
 
-/// How many bytes a byte of an entry may take on a disk before it is at rest there: in the log, in
-/// the state, and once more while that is compacted.
+/// The bytes of disk that one byte of an entry may temporarily take: one in the log, one in the state, and one more
+/// during compaction.
 const WRITE_AMPLIFICATION: u64 = 3;
 
-/// Bytes of entries that a majority has room for above its marks: of each voter its room, and how
-/// many bytes of entries it may have taken in since it measured that.
+/// Returns the bytes of entries that a majority of `voters` can store without falling below the threshold. Each item is
+/// a voter's disk space, and the bytes of entries that it may have accepted since that was measured.
 pub(crate) fn write_budget(threshold: DiskThreshold, voters: &[(DiskSpace, u64)]) -> u64 {
     let mut budgets: Vec<u64> = voters
         .iter()
@@ -150,12 +160,13 @@ pub(crate) fn write_budget(threshold: DiskThreshold, voters: &[(DiskSpace, u64)]
     budgets.get(budgets.len() / 2).copied().unwrap_or(u64::MAX)
 }
 
-/// How long a voter may be short of disk before it is left out. Its log takes up to an eighth of the volume, so a
-/// snapshot and a purge usually end the shortage within seconds, and its clients need not be disconnected.
+/// How long a voter may be low before it is excluded. Its log takes up to an eighth of the volume, so a snapshot and a
+/// purge usually free enough space within seconds, and its clients need not be disconnected.
 pub(crate) const RECLAIM_GRACE: Duration = Duration::from_secs(10);
 
-/// Bytes of entries that such a voter may still accept, `elapsed` into its grace period and with `taken` bytes accepted
-/// since. 0 ends the period. That is enough for deletes, but puts cannot use up the reserve.
+/// Returns the bytes of entries that a low voter may still accept, `elapsed` into its grace period and after accepting
+/// `accepted` bytes in it. A result of 0 ends the period. The budget is enough for deletes, but too small for puts to
+/// use up the reserve.
 pub(crate) fn grace_budget(
     threshold: DiskThreshold,
     space: DiskSpace,
@@ -187,7 +198,7 @@ mod tests {
         }
     }
 
-    /// Three voters with so many MiB; 0 is one that is not there.
+    /// Returns three voters with this much free space, in MiB. 0 stands for a voter without a report.
     fn voters(free: [u64; 3]) -> Vec<(NodeId, Option<DiskSpace>)> {
         let voter = |(id, free)| (NodeId(id), (free > 0).then(|| space(free)));
         (1..).zip(free).map(voter).collect()

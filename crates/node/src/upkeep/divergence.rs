@@ -1,3 +1,13 @@
+//! Decides which replica is wrong when the digests of two differ at the same index (P7).
+//!
+//! A mismatch shows that one of two nodes has diverged, but not which. A node is confirmed as correct if a majority of
+//! voters matches it at that index or later, because a match after the mismatch implies the same history. The other
+//! node has then *diverged*, and quarantines itself. Without such a majority the result is *undecided*, and after a
+//! short time the follower stops serving clients in favor of the leader.
+//!
+//! The leader receives the samples of all members, compares every pair, and returns each member's result in the
+//! response to its report. This module does no I/O. See ADR 0005.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_consensus::Membership;
@@ -5,63 +15,59 @@ use trellis_types::NodeId;
 
 use super::DigestSample;
 
-/// Whose state is wrong, as far as digests at equal indexes tell: a value, so that it can be tried
-/// out. Promise P7.
-///
-/// Two that differ at an index can't both be right. The one that a majority of the voters equals,
-/// there or later, is: whoever was equal to it after the difference had the same history. Without
-/// such a majority nobody can tell, and the leader's word stands (ADR 0005).
+/// The results of comparing digests, for each pair of nodes.
 #[derive(Debug, Default)]
 pub(crate) struct DivergenceDetector {
     pairs: BTreeMap<(NodeId, NodeId), PairHistory>,
-    /// The newest samples of each member: they share indexes with other members', too.
+    /// The latest samples from each member, for comparison with later samples from the others.
     samples: BTreeMap<NodeId, Vec<DigestSample>>,
 }
 
-/// What two nodes' digests say of each other.
+/// The results of comparing the digests of two nodes.
 #[derive(Clone, Copy, Debug, Default)]
 struct PairHistory {
-    /// The newest index at which they were equal.
+    /// The highest index at which their digests matched.
     last_match: Option<u64>,
-    /// The first one at which they differed after that.
+    /// The index of the first mismatch after that. A later match clears it.
     first_mismatch: Option<u64>,
 }
 
-/// What is to be thought of one node's state.
+/// The conclusion about one node's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Consistency {
-    /// Nothing speaks against it.
+    /// There is no mismatch, or none that counts against this node.
     Consistent,
-    /// It differs from another's, and no majority tells which one is right.
+    /// The state differs from another node's, and no majority shows which is correct. One of the two nodes is the
+    /// leader.
     Undecided {
-        /// Where.
+        /// The index of the mismatch.
         index: u64,
-        /// From whom.
+        /// The other node.
         from: NodeId,
     },
-    /// It differs from what a majority has.
+    /// The state differs from one that a majority of voters confirms.
     Diverged {
-        /// Where.
+        /// The index of the mismatch.
         index: u64,
-        /// From whom, among them.
+        /// A node that has the confirmed state.
         from: NodeId,
     },
 }
 
-/// A difference that was not known before.
+/// A newly found mismatch between the digests of two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DigestMismatch {
-    /// Where.
+    /// The applied index at which the digests differ.
     pub index: u64,
-    /// Between this one
     pub one: NodeId,
-    /// and that one.
     pub other: NodeId,
 }
 
 impl DivergenceDetector {
-    /// Takes one node's samples in. `me` is the leader, and `own` its digest at an index, if it
-    /// still has it. Returns what is new.
+    /// Compares the samples of `node` with this node's digests and with the latest samples of the other members.
+    /// Returns the new mismatches.
+    ///
+    /// `local_digest` returns this node's digest at an index, if it is still kept.
     pub(crate) fn add_samples(
         &mut self,
         node: NodeId,
@@ -111,7 +117,8 @@ impl DivergenceDetector {
         let pair = self.pairs.entry(ordered(one, other)).or_default();
         if other_digest == sample.digest {
             pair.last_match = pair.last_match.max(Some(index));
-            // One of the two was rebuilt, or what differed is gone from both.
+            // A match at or after the mismatch clears it: one node was rebuilt, or the differing data is gone from
+            // both.
             pair.first_mismatch = pair
                 .first_mismatch
                 .filter(|first_mismatch| *first_mismatch > index);
@@ -124,7 +131,7 @@ impl DivergenceDetector {
         Some(DigestMismatch { index, one, other })
     }
 
-    /// What is to be thought of `node`.
+    /// Returns the conclusion about `node`. The leader calls this, so `local_id` is the leader's ID.
     pub(crate) fn consistency(
         &self,
         node: NodeId,
@@ -155,7 +162,8 @@ impl DivergenceDetector {
         result
     }
 
-    /// Who of the voters has, from `index` on, what `node` has; not asking `against`.
+    /// Returns the voters, other than `excluded`, whose state matches that of `node` at `index` or later. This includes
+    /// `node` itself if it is a voter.
     fn matching_voters(
         &self,
         node: NodeId,
@@ -170,13 +178,13 @@ impl DivergenceDetector {
             .collect()
     }
 
-    /// Whether the two were equal at `index` or later, and did not differ since.
+    /// Whether the two nodes matched at `index` or later, and have had no mismatch since.
     fn are_equal(&self, one: NodeId, other: NodeId, index: u64) -> bool {
         let pair = self.pairs.get(&ordered(one, other));
         pair.is_some_and(|pair| pair.first_mismatch.is_none() && pair.last_match >= Some(index))
     }
 
-    /// Forgets nodes for which `keep` is false: bounded by the membership.
+    /// Drops the nodes for which `keep` returns false, so that memory is bounded by the membership.
     pub(crate) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.pairs
             .retain(|(one, other), _| keep(*one) && keep(*other));
@@ -194,7 +202,7 @@ mod tests {
 
     const LEADER: NodeId = NodeId(1);
 
-    /// A cluster of so many voters; node 1 leads, and its digest at index i is 10 i.
+    /// A detector and a membership. Node 1 is the leader, and its digest at index `i` is `10 * i`.
     struct Fixture(DivergenceDetector, Membership);
 
     impl Fixture {
@@ -259,7 +267,7 @@ mod tests {
         assert_eq!(fixture.consistency(3), Consistency::Consistent);
     }
 
-    /// The third has agreed, but before the two parted: it knows nothing of their quarrel.
+    /// The third node matched the leader only before the mismatch, so it cannot confirm either side.
     #[test]
     fn an_earlier_match_does_not_decide_a_later_mismatch() {
         let mut fixture = Fixture::new(3);

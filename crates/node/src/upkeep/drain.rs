@@ -1,4 +1,12 @@
-//! A drain that has time: it waits until the others can do without this node, and until clients have done their jobs.
+//! Graceful drain: takes a node out of service without costing the cluster its majority, or workers their jobs.
+//!
+//! The node first reports itself as not ready. It is *needed* while the other live, caught-up voters are not a
+//! majority, and waits until that ends, so that a rolling restart does not stop the cluster. It then transfers
+//! leadership, and disconnects clients as they finish their reserved jobs. Another voter may fail meanwhile, so the
+//! node checks again before it completes the drain.
+//!
+//! The node does not wait if that cannot help: when the cluster has fewer than three voters, all responding voters are
+//! draining too, or this node is not part of a working majority. One timeout bounds all the waiting.
 
 use std::time::Duration;
 
@@ -12,17 +20,15 @@ use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
 use super::{Status, checks};
 use crate::{ClusterHandle, data_plane::LOAD_BALANCER_DELAY, membership::Stage};
 
-/// Between two looks at the others.
+/// How often a draining node checks the other voters.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long another voter may take to report its state.
+/// How long another voter may take to respond to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterHandle {
-    /// As [`Self::drain`], after a wait of up to `limit` in all. Once is enough: a second call returns at once.
-    ///
-    /// First this node is not ready any more; then it waits for as long as the others would be no majority without it; then
-    /// it hands leadership over, and lets its clients go one after the other, those who hold jobs when they have done them.
+    /// Waits up to `limit` in total until the cluster no longer needs this node and its clients have finished their
+    /// jobs, and then calls [`Self::drain`]. A second call returns at once.
     pub async fn drain_gracefully(&self, limit: Duration) {
         let context = &self.0;
         if !context.drain_progress.lock().try_start() {
@@ -45,18 +51,18 @@ impl ClusterHandle {
             }
         };
         join(hand_off, self.shed_clients(time_left())).await;
-        // That may have taken minutes, and another one may have died.
+        // Disconnecting the clients may have taken minutes, during which another voter may have failed.
         self.wait_while_needed(time_left).await;
         self.drain().await;
         context.drain_progress.lock().step = Some(DRAINED.to_owned());
     }
 
-    /// Lets clients finish their requests and jobs for up to `limit`, before a [`Self::drain`]. Unlike
-    /// [`Self::drain_waiting`], it does not wait for absent nodes.
+    /// Gives clients up to `limit` to finish their requests and jobs before a [`Self::drain`]. Unlike
+    /// [`Self::drain_gracefully`], it does not wait for unreachable voters.
     pub async fn finish_work(&self, limit: Duration) {
         self.0.draining.send_replace(true);
         let while_useful = async {
-            // One probe can fail without a reason.
+            // A single probe can fail by chance, so only two failures in a row end the wait.
             while self.cluster_continues().await || self.cluster_continues().await {
                 sleep(POLL_INTERVAL).await;
             }
@@ -81,7 +87,7 @@ impl ClusterHandle {
         }
     }
 
-    /// Whether commands can be committed, and the other voters are not all stopping as well.
+    /// Whether the cluster can still commit commands, and the other responding voters are not all draining as well.
     async fn cluster_continues(&self) -> bool {
         let peers = self.probe_voters().await;
         let membership = self.0.membership();
@@ -91,7 +97,7 @@ impl ClusterHandle {
             && checks::leader_check(&self.0).ok
     }
 
-    /// Returns when the others can do without this node, or when no time is left.
+    /// Returns when the cluster no longer needs this node, or when no time is left.
     async fn wait_while_needed(&self, time_left: impl Fn() -> Duration) {
         while let Some(reason) = self.needed_reason().await {
             if time_left().is_zero() {
@@ -105,8 +111,8 @@ impl ClusterHandle {
         self.0.drain_progress.lock().is_needed = false;
     }
 
-    /// Whether the others can do without this node for as long as balancers need. One that has just died
-    /// counts as present for a moment, so a single look would not tell.
+    /// Whether this node remains unneeded for the time that load balancers take to notice the drain. One check is not
+    /// enough, because a voter that has just failed still counts as live for a moment.
     async fn stays_unneeded(&self, time_left: impl Fn() -> Duration) -> bool {
         let start = crate::now();
         while crate::since(start) < LOAD_BALANCER_DELAY && !time_left().is_zero() {
@@ -118,9 +124,9 @@ impl ClusterHandle {
         true
     }
 
-    /// Why the cluster can't do without this node now.
+    /// Returns why the cluster needs this node now, or `None` if it does not or waiting would not help.
     async fn needed_reason(&self) -> Option<String> {
-        // A node that was removed, or has not been admitted yet, does not vote.
+        // A node that was removed, or has not started Raft yet, does not vote.
         if *self.0.stage.borrow() != Stage::Running {
             return None;
         }
@@ -130,7 +136,8 @@ impl ClusterHandle {
         waiting_helps(checks::leader_check(&self.0).ok, voters, &peers).then_some(reason)
     }
 
-    /// Asks the other voters directly, because the leader's table is stale when there is no leader. Returns the replies.
+    /// Sends a hello to each other voter, and returns the responses. The member table would be stale when there is no
+    /// leader.
     async fn probe_voters(&self) -> Vec<pb::HelloReply> {
         let (context, membership) = (&self.0, self.0.membership());
         let mut voters = membership.all_voters();
@@ -142,7 +149,7 @@ impl ClusterHandle {
                 .peers
                 .peer_client(member.id, &member.address, ChannelKind::Control);
             let reply = timeout(PROBE_TIMEOUT, peer.ok()?.hello(pb::HelloRequest::default())).await;
-            // A node that has lost its data answers at the same address with a new ID.
+            // A node that has lost its data responds at the same address with a new ID, and does not count.
             Some(reply.ok()?.ok()?.into_inner()).filter(|reply| reply.from == member.id.0)
         });
         join_all(probes).await.into_iter().flatten().collect()
@@ -157,20 +164,20 @@ impl ClusterHandle {
     }
 }
 
-/// What a drain says at its end.
+/// The final step of a drain in the status. The CLI waits for this value.
 pub const DRAINED: &str = "drained";
 
-/// How far a drain is that waits.
+/// The progress of a graceful drain.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DrainProgress {
-    /// In words; `None` if there is none.
+    /// A description of the current step, or `None` if no graceful drain has started.
     pub(crate) step: Option<String>,
-    /// The others would be no majority without this node: it goes on voting, and leads if it must.
+    /// Whether the other voters would have no majority without this node. It then remains eligible as the leader.
     pub(crate) is_needed: bool,
 }
 
 impl DrainProgress {
-    /// Whether this is the first to begin.
+    /// Marks the drain as started. Returns `false` if it had already started.
     fn try_start(&mut self) -> bool {
         let first = self.step.is_none();
         if first {
@@ -181,7 +188,8 @@ impl DrainProgress {
     }
 }
 
-/// Why the cluster can't do without this node now. One that never could, as one of two voters, is not waited for.
+/// Returns a message if the other live, caught-up voters are not a majority. Returns `None` if they could never be one,
+/// as in a cluster of two voters.
 fn majority_at_risk(status: &Status) -> Option<String> {
     let own = status
         .members
@@ -206,12 +214,13 @@ fn majority_at_risk(status: &Status) -> Option<String> {
     ))
 }
 
-/// Whether this node belongs to a majority that will go on serving clients. `peers` are the other voters that respond.
+/// Whether this node belongs to a majority that will continue to serve clients. `peers` holds the responses of the
+/// other voters.
 fn waiting_helps(has_leader: bool, voters: usize, peers: &[pb::HelloReply]) -> bool {
     if all_draining(peers) {
         return false;
     }
-    // If a peer leads and this node does not hear it, the peer has a majority without this node.
+    // If a peer is the leader but this node has no contact with it, that peer has a majority without this node.
     let can_elect = (peers.len() + 1) * 2 > voters && !peers.iter().any(|peer| peer.is_leader);
     has_leader || can_elect
 }

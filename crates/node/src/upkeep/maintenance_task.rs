@@ -1,5 +1,15 @@
-//! What keeps a member in shape: snapshots, purging, room on disk, and handing over when its
-//! disk or its apply stands still.
+//! The periodic maintenance that every node runs.
+//!
+//! There are two independent loops. One checks for a stalled log writer or `apply`, and transfers leadership if it
+//! finds one. The other maintains storage:
+//!
+//! - It transfers leadership if this node is quarantined or should be excluded for lack of disk space.
+//! - It decides whether this node is excluded, and how many bytes of entries it accepts until the next check.
+//! - On the leader, it updates the replicated "puts refused" flag, the capacity limits and the history limit.
+//! - It triggers snapshots, compactions and log purges.
+//!
+//! The rules are in [`StallDetector`], [`DiskMonitor`], [`CapacityLimits`] and [`SnapshotPolicy`]. This module supplies
+//! their inputs and carries out the results. See design 10.7, 10.10 and 11.5.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,16 +44,17 @@ use crate::membership::{
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What was told of a voter's disk counts for so long: more than a new leader takes to hear of all.
+/// How long a voter's report of its disk space remains valid. This is longer than a new leader takes to receive all
+/// reports.
 pub(super) const DISK_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// What a job takes on disk beside its body, about.
+/// The approximate disk space that a job takes in addition to its body.
 const JOB_OVERHEAD_BYTES: u64 = 128;
 
-/// Looks after snapshots, log and disk of one node. Never returns.
+/// Runs both maintenance loops. Never returns.
 ///
-/// The watch for what stands still does not wait for the rest, which writes and proposes: on a disk
-/// that hangs, that would hold it up just then.
+/// The stall check has its own loop, because storage maintenance writes and proposes. A hung disk would block it
+/// exactly when the check is needed.
 pub(crate) async fn run_maintenance(context: Arc<ClusterContext>, consensus: Consensus) {
     tokio::join!(
         watch_stalls(&context, &consensus),
@@ -55,8 +66,8 @@ async fn watch_stalls(context: &ClusterContext, consensus: &Consensus) {
     let mut detector = StallDetector::default();
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Handing over takes seconds if it does not work. The looks go on meanwhile: one that comes late
-    // says that the process stood still.
+    // A failing transfer takes seconds. The checks continue meanwhile, because a late one would look like a pause of
+    // the process.
     let mut transfer = pin!(Fuse::terminated());
     loop {
         tokio::select! {
@@ -109,7 +120,8 @@ async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
     }
 }
 
-/// What stands still, so that this node should not lead.
+/// Runs one stall check, and updates whether this node may campaign. Returns the name of the stalled activity, if any.
+/// A timed-out log write stops the process.
 fn check_stall(
     detector: &mut StallDetector,
     context: &ClusterContext,
@@ -138,7 +150,7 @@ fn check_stall(
     activity
 }
 
-/// Hands leadership over, if this node has it and there is somebody to take it.
+/// Transfers leadership, if this node is the leader and another voter can take over.
 async fn step_down_after_stall(
     activity: &'static str,
     context: &ClusterContext,
@@ -162,33 +174,35 @@ async fn step_down_after_stall(
     }
 }
 
+/// The state of the storage maintenance loop.
 struct Maintenance {
     policy: SnapshotPolicy,
     disk_monitor: DiskMonitor,
-    /// Gives back room, if it has not ended.
+    /// The most recently started compaction, which may still be running.
     compaction: Option<JoinHandle<()>>,
-    /// Whether the own disk is below its mark.
+    /// Whether this node is low on disk space.
     low_on_disk: bool,
-    /// The voters that are short of disk while the others have room.
+    /// The voters that are low on disk space while a majority has space.
     low_disk_periods: BTreeMap<NodeId, LowDiskPeriod>,
-    /// Since when this node leads, if it does.
+    /// When this loop first saw the node as a valid leader, or `None` if it is not one.
     leader_since: Option<Instant>,
-    /// Where the membership stands that the folder's list was made from.
+    /// The log position of the membership that was last written to the data directory's member list.
     written_membership: Option<Position>,
     context: Arc<ClusterContext>,
     consensus: Consensus,
 }
 
-/// The start of a voter's shortage, as this node saw it.
+/// The start of a period in which a voter is low on disk space, as this node observed it.
 struct LowDiskPeriod {
     since: Instant,
-    /// The end of this node's log then, and what the approximate count of bytes after it started from.
+    /// This node's last log index at the start.
     index: Option<u64>,
+    /// The approximate log size after `index` at the start. It is the baseline for counting the bytes accepted since.
     bytes: u64,
 }
 
 impl Maintenance {
-    /// Keeps the list of members in the folder up to date.
+    /// Rewrites the member list in the data directory if the membership has changed.
     async fn update_member_list(&mut self) {
         let membership = self.context.membership();
         if membership.position.is_none() || membership.position == self.written_membership {
@@ -198,14 +212,13 @@ impl Maintenance {
         let (disk, local_id) = (self.context.disk.clone(), self.context.id());
         let result = blocking(move || disk.write_member_list(&membership, local_id)).await;
         if let Err(error) = result {
-            // The next change is noted again; what matters stands in the log.
+            // There is no retry before the next membership change. The log, not this list, is authoritative.
             warn!(%error, "cannot write the member list");
         }
     }
 
-    /// A leader whose state turned out to be wrong, or without which the cluster goes on for want of
-    /// disk, hands over as soon as somebody can take over. Until then it goes on ordering the log: for
-    /// that its state is not asked.
+    /// Transfers leadership if this node is quarantined or should be excluded, and another voter can take over. Until
+    /// then it keeps ordering the log, which does not depend on its state.
     async fn step_down_if_unfit(&mut self) {
         let Self {
             context, consensus, ..
@@ -223,8 +236,8 @@ impl Maintenance {
         }
     }
 
-    /// Every node looks whether it is left out; the leader keeps "puts refused" as the disks of all
-    /// voters want it.
+    /// Updates whether this node is excluded, and its write budget. The leader also updates the cluster's write budget
+    /// and the "puts refused" flag.
     async fn check_disks(&mut self) {
         let Self {
             context,
@@ -278,7 +291,8 @@ impl Maintenance {
                 }
             });
         }
-        // What a disk has room for, and what was taken in since it was looked at.
+        // The inputs of a node's write budget: its reported disk space, and the bytes of entries that it may have
+        // accepted since.
         let budget = |report: &MemberReport| {
             let since = context.disk.log_bytes_after(Some(report.applied));
             (report.disk, since)
@@ -290,7 +304,7 @@ impl Maintenance {
             .unwrap_or_default();
         self.low_on_disk = threshold.is_low(own_report.disk, self.low_on_disk);
         let grace = self.low_disk_periods.get(&local_id).map(|period| {
-            // A purge must not reopen a grace period that has ended.
+            // A purge lowers the count of accepted bytes, but must not reopen a grace period that has ended.
             if context.excluded.load(Ordering::Relaxed) {
                 return 0;
             }
@@ -309,7 +323,7 @@ impl Maintenance {
         let own_budget = if grace.is_some() {
             0
         } else if disk_monitor.refuses_puts() {
-            // It is needed: what is left is for this.
+            // Puts are refused and this node is needed, so it accepts all entries. The reserve exists for this case.
             u64::MAX
         } else {
             write_budget(threshold, &[budget(&own_report)]).max(1)
@@ -322,7 +336,7 @@ impl Maintenance {
         }
         let since = *self.leader_since.get_or_insert_with(crate::now);
         if crate::since(since) < LIVE_REPORT_AGE_MAX {
-            // Not all have reported yet.
+            // This node has only just become the leader, so some reports may be missing.
             return;
         }
         let voter_usage: Vec<_> = rows
@@ -332,7 +346,8 @@ impl Maintenance {
                 None => (DiskSpace::default(), u64::MAX),
             })
             .collect();
-        // A leader takes in whatever it orders: until it has handed over, its own disk counts, too.
+        // The leader stores every entry that it proposes, so its own budget also applies until it has transferred
+        // leadership.
         let budget = write_budget(threshold, &voter_usage).min(own_budget);
         if let Some(data_plane) = context.data_plane.get() {
             data_plane.set_write_budget(budget);
@@ -354,8 +369,8 @@ impl Maintenance {
         }
     }
 
-    /// The leader keeps the bounds of what there may be as the members can hold it. Every member has all
-    /// jobs in memory, and must be able to start with them; a majority must have the bodies on disk.
+    /// On the leader, adjusts the capacity limits to the members' reports. Every member must be able to load all jobs
+    /// into memory, and a majority must be able to store their bodies.
     async fn update_capacity_limits(&self) {
         let Self {
             context, consensus, ..
@@ -431,8 +446,8 @@ impl Maintenance {
         } = self;
         let metrics = consensus.metrics();
         let membership = consensus.membership();
-        // The leader knows what each has; others know it from the leader's table. One that takes nothing
-        // in for want of disk gets the state when it has room for that.
+        // Log is retained for members with a recent report, unless they have been low on disk space for the whole grace
+        // period. Such a member catches up when it has space again, from a snapshot if necessary.
         let is_live = |id: NodeId| {
             context
                 .member_table
@@ -442,8 +457,9 @@ impl Maintenance {
                     .get(&id)
                     .is_none_or(|period| crate::since(period.since) < RECLAIM_GRACE)
         };
-        // A member that may have no room for a snapshot next to its state can only catch up from the log, so the log is
-        // kept while it restarts. One that has not reported yet is assumed to have a disk like this node's.
+        // A member that may have no space for a snapshot in addition to its state can only catch up from the log, so
+        // log is retained for it even while it is down. A member that has not reported is assumed to have a disk like
+        // this node's.
         let state_bytes = context.disk.state_bytes();
         let disk = |id| {
             context
@@ -463,7 +479,7 @@ impl Maintenance {
             matched.unwrap_or_else(|| context.member_table.durable_progress(*id).flushed)
         });
         let snapshot = metrics.snapshot.map(|position| position.index);
-        // Openraft sends a snapshot to whoever lacks what is purged.
+        // openraft sends a snapshot to any member that lacks a purged entry.
         let purged = metrics.purged.unwrap_or_default();
         let needs_snapshot = metrics.peers.iter().any(|peer| {
             context

@@ -1,3 +1,5 @@
+//! The latest report of each member, which the leader distributes to all nodes.
+
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -9,47 +11,45 @@ use trellis_types::{Epoch, NodeId};
 use super::DiskSpace;
 use crate::membership::DurableProgress;
 
-/// What a leader has seen of a member, as its answers to reports carry it.
+/// What is known about one member from its reports and, on the leader, from Raft.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberReport {
-    /// What its disk must hold at least.
+    /// The progress that the member's disk must hold at least.
     pub durable: DurableProgress,
-    /// Its last applied index.
+    /// The member's last applied index.
     pub applied: u64,
-    /// Room on its volume.
+    /// The space on the member's volume.
     pub disk: DiskSpace,
-    /// The highest feature level that its binary understands; 0 if it has not told.
+    /// The highest feature level that the member's binary supports, or 0 if it has not reported one.
     pub level: u32,
-    /// The version of its binary.
+    /// The version of the member's binary.
     pub version: String,
-    /// The peer address that its configuration names.
+    /// The peer address in the member's configuration.
     pub address: String,
-    /// Its state must not be relied upon.
+    /// Whether the member is quarantined.
     pub quarantined: bool,
-    /// A feature level that somebody on it waits for; 0 if nobody does. Told to the leader only.
+    /// The feature level that a caller on the member is waiting for, or 0. The leader does not distribute this field.
     pub requested_level: u32,
-    /// As many jobs as its memory holds; 0 if it has not told.
+    /// The number of jobs that fit in the member's memory, or 0 if it has not reported that.
     pub jobs_max: u64,
-    /// Whether it speaks TLS with others: `off`, `both` or `required`; empty if it has not told.
+    /// The member's TLS mode for peer connections: `off`, `both` or `required`. Empty if it has not reported one.
     pub peer_tls: String,
-    /// Why it has none with some member that knows it; empty if it has.
+    /// Why the member has fallen back to plaintext with a peer. Empty if it has not.
     pub tls_error: String,
 }
 
-/// The table of members that leaders spread: for each its run, highest term acknowledged, flushed
-/// index, room on disk. Every node keeps the newest of what it was told, so that a member whose
-/// volume was restored or went stale can be told so by whoever answers its hello.
+/// The latest report of each member, with the time at which it was made.
 ///
-/// Known figures never fall; the others are as of the newest report. Lost when the process ends.
-///
-/// Source: design 12.5.
+/// Every node keeps a table, so that any of them can tell from a hello that a member has started from a stale data
+/// directory (design 12.5). A row's durable progress never decreases, and its other fields follow the newest report.
+/// The table is kept only in memory.
 #[derive(Debug, Default)]
 pub(crate) struct MemberTable {
     rows: Mutex<BTreeMap<NodeId, (MemberReport, Instant)>>,
 }
 
 impl MemberTable {
-    /// Takes one row in; `age` is how old it was when it arrived.
+    /// Merges in a report that was `age` old when it arrived.
     pub(crate) fn update(&self, node: NodeId, report: MemberReport, age: Duration) {
         let now = crate::now();
         let reported_at = now.checked_sub(age).unwrap_or(now);
@@ -68,7 +68,7 @@ impl MemberTable {
         }
     }
 
-    /// What others must be told that this node's disk holds at least; zeros if nothing is known.
+    /// Returns the progress that the disk of `node` must hold at least, or zeros if nothing is known.
     pub(crate) fn durable_progress(&self, node: NodeId) -> DurableProgress {
         self.rows
             .lock()
@@ -77,7 +77,7 @@ impl MemberTable {
             .unwrap_or_default()
     }
 
-    /// The row of one node and its age.
+    /// Returns the report of `node` and its age.
     pub(crate) fn get(&self, node: NodeId) -> Option<(MemberReport, Duration)> {
         self.rows
             .lock()
@@ -85,14 +85,14 @@ impl MemberTable {
             .map(|(report, reported_at)| (report.clone(), crate::since(*reported_at)))
     }
 
-    /// Whether the newest word of a node is at most this old.
+    /// Whether the latest report of `node` is at most `age_max` old.
     pub(crate) fn has_report_within(&self, node: NodeId, age_max: Duration) -> bool {
         let rows = self.rows.lock();
         rows.get(&node)
             .is_some_and(|(_, reported_at)| crate::since(*reported_at) <= age_max)
     }
 
-    /// All rows with their ages.
+    /// Returns all reports with their ages.
     pub(crate) fn all(&self) -> Vec<(NodeId, MemberReport, Duration)> {
         let rows = self.rows.lock();
         rows.iter()
@@ -102,7 +102,7 @@ impl MemberTable {
             .collect()
     }
 
-    /// Forgets nodes for which `keep` is false: the table is bounded by the membership.
+    /// Drops the nodes for which `keep` returns false, so that the table is bounded by the membership.
     pub(crate) fn retain(&self, keep: impl Fn(NodeId) -> bool) {
         self.rows.lock().retain(|node, _| keep(*node));
     }

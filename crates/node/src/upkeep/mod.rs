@@ -1,7 +1,15 @@
-//! How the members are: reports, health and status, stalls, room on disk and in memory, digests and what to
-//! make of a difference, snapshots, upgrades. It stands on [`membership`](crate::membership).
+//! Health reporting and background maintenance.
 //!
-//! Source: design 10, 11 and 13.
+//! Every node sends the leader a report twice a second, and receives the table of all members' reports in return
+//! (`reports`, `member_table`). The rest builds on that table:
+//!
+//! - `checks` and `status` describe the node to probes and operators.
+//! - `digests` and `divergence` detect replicas whose states differ.
+//! - `maintenance_task` takes snapshots, purges the log, reacts to low disk space and stalls, and sets the capacity
+//!   limits.
+//! - `drain` and `upgrade` support planned restarts and raising the feature level.
+//!
+//! This module depends on [`membership`](crate::membership). See design 10, 11 and 13.
 
 pub(crate) mod capacity;
 pub(crate) mod checks;

@@ -1,3 +1,6 @@
+//! Copies the parts of the applied state that membership needs, so that they can be read without locking the state
+//! machine.
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::RwLock;
@@ -8,24 +11,23 @@ use trellis_types::{NodeId, Timestamp};
 
 use super::RecentDigests;
 
-/// What membership learns from every entry, kept where it can be looked up without waiting for
-/// an apply.
+/// Values that are updated after every applied entry, and can be read while `apply` runs.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedInfo {
     pub(crate) digests: RecentDigests,
-    /// Ids that are out of the cluster for ever.
+    /// The IDs of the nodes that have been permanently removed.
     retired: RwLock<BTreeSet<NodeId>>,
     /// The replicated feature level.
     level: watch::Sender<u32>,
 }
 
 impl AppliedInfo {
-    /// Whether the id is out of the cluster for ever, as far as this node has applied.
+    /// Whether `node` has been permanently removed, according to the entries applied so far.
     pub(crate) fn is_retired(&self, node: NodeId) -> bool {
         self.retired.read().contains(&node)
     }
 
-    /// The replicated feature level, as far as this node has applied.
+    /// Subscribes to the feature level that this node has applied.
     pub(crate) fn watch_level(&self) -> watch::Receiver<u32> {
         self.level.subscribe()
     }
@@ -37,7 +39,7 @@ impl AppliedInfo {
     }
 }
 
-/// Sees every entry on its way to the listener proper.
+/// Updates [`AppliedInfo`] for each applied entry, and then passes the entry to `inner`.
 pub(crate) struct EntryObserver {
     pub(crate) applied_info: Arc<AppliedInfo>,
     pub(crate) inner: Box<dyn ApplyObserver>,

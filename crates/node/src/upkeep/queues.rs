@@ -1,4 +1,4 @@
-//! Tubes and their jobs as `GET /v1/queues` tells them.
+//! Lists tubes and their job counts for `GET /v1/queues`.
 
 use std::cmp::Reverse;
 
@@ -10,18 +10,18 @@ use trellis_types::{Timestamp, TubeName};
 
 use crate::ClusterHandle;
 
-/// Tubes in one look: apply waits meanwhile.
+/// The number of tubes read in one scan. A scan locks the state machine, which blocks `apply`.
 const TUBES_PER_SCAN: usize = 5_000;
 
-/// In which order tubes are told.
+/// The order in which tubes are listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QueueOrder {
-    /// By name; the only order that can be told page by page, since tubes stay in their places.
+    /// By name. Only this order supports pagination, because only names do not change between requests.
     #[default]
     Name,
     /// Most ready jobs first.
     Backlog,
-    /// The longest wait first.
+    /// The tube with the oldest ready job first.
     Oldest,
     /// Most failures within the last hour first.
     Failures,
@@ -62,19 +62,19 @@ fn totals_of(machine: &Machine, view: &TubeView) -> QueueTotals {
     }
 }
 
-/// Some tubes, and whether there are more.
+/// One page of the list of tubes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct QueuePage {
-    /// Of all tubes, whatever the page shows.
+    /// The totals of all tubes that the caller may see, not only those on this page.
     pub totals: QueueTotals,
-    /// In the order that was asked for.
+    /// The tubes, in the requested order.
     pub queues: Vec<QueueSummary>,
-    /// Behind which name the next page begins; `None` at the end, and in any order but that of names.
+    /// The name after which the next page starts. `None` on the last page, and in any order other than by name.
     pub next: Option<String>,
 }
 
 impl QueuePage {
-    /// Adds the same page of another group: then this one has the first `limit` of both.
+    /// Merges in the corresponding page of another group, and keeps the first `limit` tubes of both.
     pub fn merge(&mut self, other: Self, order: QueueOrder, limit: usize) {
         add_totals(&mut self.totals, &other.totals);
         self.queues.extend(other.queues);
@@ -86,19 +86,20 @@ impl QueuePage {
     }
 }
 
-/// Removes unwanted tubes from a part of the list.
+/// Removes unwanted tubes from one scan's results.
 type RetainFn<'a> = &'a dyn Fn(&mut Vec<QueueSummary>);
 
-/// Which tubes are wanted.
+/// Selects the tubes to list.
 #[derive(Clone, Copy)]
 pub struct QueueFilter<'a> {
-    /// What their names begin with.
+    /// Only names with this prefix are listed.
     pub prefix: &'a str,
-    /// Behind which name they come.
+    /// Only names that sort after this one are listed.
     pub after: &'a str,
-    /// Which may be seen; `None` is all. Others are not even counted.
+    /// Returns whether the caller may see a tube. Hidden tubes are also left out of the totals. `None` allows all
+    /// tubes.
     pub visible: Option<&'a dyn Fn(&str) -> bool>,
-    /// Called while the state is not locked.
+    /// A further filter, which is called while the state machine is not locked.
     pub retain: Option<RetainFn<'a>>,
 }
 
@@ -115,7 +116,8 @@ impl QueueFilter<'_> {
 }
 
 impl ClusterHandle {
-    /// Up to `limit` tubes that are wanted, as this node has applied them. Blocks for some milliseconds with many tubes.
+    /// Lists up to `limit` matching tubes from this node's applied state. With many tubes it blocks for several
+    /// milliseconds.
     pub fn queues(&self, filter: QueueFilter<'_>, order: QueueOrder, limit: usize) -> QueuePage {
         let Some(consensus) = self.0.consensus.get() else {
             return QueuePage::default();
@@ -168,16 +170,17 @@ impl ClusterHandle {
     }
 }
 
-/// What was seen beside the tubes that are told.
+/// The counts that accumulate over the scans of one listing.
 #[derive(Default)]
 struct ScanTotals {
-    /// Of those that may be seen, if not all may.
+    /// The totals of the visible tubes. They are computed only if the filter has a `visible` predicate.
     totals: QueueTotals,
-    /// Tubes of which another group tells.
+    /// The number of tubes that another group lists.
     foreign_tubes: u64,
 }
 
-/// The tubes from number `begin` on that are wanted; `None` behind the last. If not all may be seen, adds up those that may.
+/// Scans up to [`TUBES_PER_SCAN`] tubes from `offset` on, updates `scanned`, and returns those that match. Returns
+/// `None` if `offset` is past the last tube.
 fn scan(
     consensus: &Consensus,
     offset: usize,
@@ -213,7 +216,8 @@ fn scan(
     })
 }
 
-/// Whether another group tells of a tube: here are only clients who use its name.
+/// Whether another group owns the tube and this group has none of its jobs. The tube then exists here only because
+/// clients refer to it.
 fn belongs_to_other_group(machine: &Machine, tube: &TubeName) -> bool {
     let Some(table) = machine.routing() else {
         return false;
@@ -247,7 +251,8 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
     })
 }
 
-/// An hour has many steps, so only those are counted that are shown or sorted by it.
+/// Fills in the failures of the last hour. That sums up to 60 time buckets, so it is done only for tubes that are
+/// returned, or when sorting by failures.
 fn with_failures(machine: &Machine, mut queue: QueueSummary) -> QueueSummary {
     let name = TubeName::parse(queue.name.as_bytes()).ok();
     queue.failures_last_hour =
@@ -273,7 +278,7 @@ fn totals(machine: &Machine) -> QueueTotals {
 mod tests {
     use super::*;
 
-    /// A page of tubes with so many ready jobs, as the group that has them tells it.
+    /// Returns the page that one group would return for these pairs of tube name and number of ready jobs.
     fn page(tubes: &[(&str, u64)], order: QueueOrder, after: &str, limit: usize) -> QueuePage {
         let queue = |(name, ready): &(&str, u64)| QueueSummary {
             name: (*name).to_owned(),

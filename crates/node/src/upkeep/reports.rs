@@ -1,5 +1,11 @@
-//! Each node tells the leader how it is, and learns how the others are: the table of runs, terms
-//! and flushed indexes, room on disks, versions, and whether the states are equal.
+//! The periodic exchange of reports between each node and the leader.
+//!
+//! A node reports its durable progress, disk space, version, feature level and recent state digests. The leader stores
+//! the report in its member table and compares the digests. It responds with the whole table, its own digests at the
+//! same indexes, and its conclusion about the node's state.
+//!
+//! Every node thus has a recent view of all members. It uses that view to answer hellos, to decide about low disk
+//! space, and for its status. Reports do not enter the log. See design 11.5 and 12.5.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -17,16 +23,16 @@ use trellis_types::{Epoch, NodeId};
 use super::{Consistency, DigestMismatch, DigestSample, DiskSpace, MemberReport, tls, upgrade};
 use crate::membership::{ClusterContext, DurableProgress, convert};
 
-/// How often a node reports. The figures that hellos are checked against are at most this old.
+/// How often a node reports. This determines how recent the progress in hello responses is.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// And so often while its disk may be short soon: whoever writes fast fills it between two reports.
+/// The interval while the node's disk is nearly low. A fast producer could fill the disk between two regular reports.
 const LOW_DISK_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Digests of one report that are looked at: more than any version tells.
+/// The leader reads at most this many digests from a report, which is more than any version sends.
 const SAMPLES_MAX: usize = 64;
 
-/// Reports for as long as the node takes part. Never returns.
+/// Periodically builds this node's report, stores it locally, and sends it to the leader. Never returns.
 pub(crate) async fn report_periodically(context: Arc<ClusterContext>, consensus: Consensus) {
     let mut space = DiskSpace::default();
     loop {
@@ -37,14 +43,15 @@ pub(crate) async fn report_periodically(context: Arc<ClusterContext>, consensus:
             REPORT_INTERVAL
         })
         .await;
-        // With every report: entries behind the applied index that it names count as not there yet.
+        // Measure for every report, because the write budget assumes that the free space reflects the entries up to the
+        // report's applied index.
         let disk = context.disk.clone();
         match blocking(move || disk.space()).await {
             Ok(measured) => space = measured,
             Err(error) => warn!(%error, "cannot determine free disk space"),
         }
         let own_report = build_report(&context, &consensus, space);
-        // The own row is what status and upkeep read, too.
+        // The status and the maintenance task read this node's own row too.
         let (id, row, age) = to_row(&own_report);
         context.member_table.update(id, row, age);
         upgrade::track_supported_level(&context);
@@ -68,9 +75,9 @@ fn build_report(
     pb::NodeReport {
         node: context.id().0,
         epoch: context.identity.epoch().0,
-        // What a candidate or follower knows may not be on its disk yet; a leader's term is.
+        // The term of a candidate or follower may not be on its disk yet, so only a leader reports one.
         term: context.leader_term().unwrap_or_default(),
-        // Only what is committed can't be truncated any more.
+        // Uncommitted entries can still be truncated, so they must not be reported as durable.
         flushed: flushed.min(consensus.committed()),
         applied: metrics.applied.unwrap_or_default(),
         disk_free: space.free,
@@ -87,7 +94,8 @@ fn build_report(
     }
 }
 
-/// A node's own report as a row. What it says of run, term and index is on its disk.
+/// Converts a report that was just built or received into a table row of age zero. Its epoch, term and index are on the
+/// sender's disk.
 fn to_row(report: &pb::NodeReport) -> (NodeId, MemberReport, Duration) {
     let row = MemberReport {
         durable: DurableProgress {
@@ -112,7 +120,8 @@ fn to_row(report: &pb::NodeReport) -> (NodeId, MemberReport, Duration) {
     (NodeId(report.node), row, Duration::ZERO)
 }
 
-/// What followers have acknowledged of the log counts even if they have not reported since.
+/// On the leader, adds what followers have acknowledged through Raft to their rows, even if they have not reported
+/// since. It also drops the data of former members.
 fn record_peer_progress(context: &ClusterContext, consensus: &Consensus) {
     let metrics = consensus.metrics();
     let committed = consensus.committed();
@@ -121,7 +130,7 @@ fn record_peer_progress(context: &ClusterContext, consensus: &Consensus) {
             continue;
         };
         if let Some(matched) = peer.matched {
-            // An acknowledgement in this term means that the term is on the follower's disk.
+            // An acknowledgement in this term means that the follower has stored the term.
             row.durable.term = row.durable.term.max(metrics.term);
             row.durable.flushed = row.durable.flushed.max(matched.min(committed));
             context.member_table.update(peer.node, row, age);
@@ -148,7 +157,7 @@ async fn send_report(context: &Arc<ClusterContext>, leader: NodeId, report: pb::
         })
         .await
     };
-    // A report that is lost is made good by the next.
+    // A lost report is not resent, because the next one supersedes it.
     let Ok(Ok(reply)) = timeout(REPORT_INTERVAL * 2, call).await else {
         return;
     };
@@ -178,7 +187,7 @@ async fn send_report(context: &Arc<ClusterContext>, leader: NodeId, report: pb::
     apply_consistency(context, consistency).await;
 }
 
-/// The leader is judged like everybody else.
+/// Applies the same conclusion to the leader's own state as a follower would receive.
 async fn check_own_consistency(context: &Arc<ClusterContext>) {
     let (local_id, membership) = (context.id(), context.membership());
     let consistency = context
@@ -188,7 +197,7 @@ async fn check_own_consistency(context: &Arc<ClusterContext>) {
     apply_consistency(context, consistency).await;
 }
 
-/// What is thought of this node's own state.
+/// Acts on the conclusion about this node's state: clears or records an unresolved divergence, or quarantines the node.
 async fn apply_consistency(context: &Arc<ClusterContext>, consistency: Consistency) {
     let name = |node: NodeId| match context.membership().members.remove(&node) {
         Some(member) => member.name,
@@ -210,7 +219,7 @@ async fn apply_consistency(context: &Arc<ClusterContext>, consistency: Consisten
     }
 }
 
-/// The leader's answer to a report.
+/// Handles a member's report on the leader, and builds the response.
 pub(crate) fn on_report(
     context: &ClusterContext,
     report: pb::NodeReport,
@@ -261,7 +270,7 @@ pub(crate) fn on_report(
     })
 }
 
-/// Takes another node's samples in; a difference is counted and logged once. Promise P7.
+/// Compares another node's samples with the known digests. Each new mismatch is counted and logged once (P7).
 fn compare_digests(context: &ClusterContext, node: NodeId, samples: Vec<DigestSample>) {
     let digests = &context.applied_info.digests;
     let mut divergence = context.divergence.lock();

@@ -1,74 +1,80 @@
+//! Decides when to take a snapshot, when to compact the state, and how far to purge the log. This module does no I/O.
+//!
+//! The decisions are based on bytes, because entries differ in size by four orders of magnitude. A snapshot is normally
+//! taken when the log has grown by both [`SNAPSHOT_LOG_BYTES_MIN`] and half the state's size. It is taken sooner if the
+//! log exceeds its share of the volume, the disk is low, or a lagging member needs a smaller snapshot.
+//!
+//! The log is purged only up to a durable snapshot. A bounded amount before that is retained for lagging members, so
+//! that they can catch up without a snapshot. See design 10.3, 10.10 and 11.5.
+
 use std::{collections::BTreeMap, time::Duration};
 
-/// Log bytes since the last snapshot that call for the next, at least.
+/// The log must grow by more than this before a regular snapshot is taken, unless the volume is small.
 pub(super) const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
-/// Two snapshots are at least this far apart.
+/// The minimum time between two regular snapshots.
 pub(super) const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
-/// Unless the volume asks for it: the log has outgrown its share of it, or the disk is short.
+/// The minimum time between snapshots when one is urgent: the log exceeds its share of the volume, the disk is low, or
+/// a peer needs a smaller snapshot.
 pub(super) const SNAPSHOT_INTERVAL_URGENT: Duration = Duration::from_secs(2);
 
-/// Bytes of deleted jobs in a snapshot that are no reason to make another one for who needs it.
+/// The stored state may exceed twice the size of its live data by this much before it counts as mostly garbage.
 const GARBAGE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// The share of the volume, one in so many, that the log may take before a snapshot is made whatever
-/// else is so.
+/// A snapshot is urgent when the log since the last one exceeds the volume's size divided by this.
 const LOG_SHARE_DIVISOR: u64 = 8;
 
-/// Bytes of log kept behind a snapshot for live members that lack them, so that they need no
-/// snapshot themselves.
+/// The most log that is retained for lagging members although a snapshot covers it.
 pub(crate) const RETAINED_LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Decides when to take a snapshot and how far to purge the log behind it: by bytes, because
-/// entries differ in size by four orders of magnitude.
-///
-/// Moments are durations since the node's start. Source: design 10.3 (the log is purged only up to
-/// a durable snapshot), 10.10 and 11.5.
+/// Remembers the snapshots, compactions and purges that it has requested. Times are durations since the node's start.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPolicy {
     last_started: Option<Duration>,
-    /// At which index each was asked for that is not older than the newest, and the bytes of jobs then.
-    /// Not all are made: while one is, nobody begins a second.
+    /// The applied index and job bytes at each requested snapshot, from the newest durable one on. Some requests have
+    /// no effect, because only one snapshot is built at a time.
     requested: BTreeMap<u64, u64>,
-    /// When the last compaction began, and the bytes of jobs then.
+    /// When the last compaction started, and the job bytes at that time.
     last_compaction: Option<(Duration, u64)>,
     purged: u64,
 }
 
-/// What the policy looks at.
+/// The measurements that the policy decides from.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StorageView {
-    /// Since the node's start.
+    /// The time since the node's start.
     pub(crate) now: Duration,
-    /// Bytes of log behind the newest durable snapshot.
+    /// The size of the log after the newest durable snapshot.
     pub(crate) log_bytes: u64,
-    /// Bytes of the state on disk.
+    /// The size of the stored state.
     pub(crate) state_bytes: u64,
     /// The last applied index.
     pub(crate) applied: u64,
-    /// The last index of the newest durable snapshot; 0 if there is none.
+    /// The last index in the newest durable snapshot, or 0 if there is none.
     pub(crate) snapshot_index: u64,
-    /// The last index on all members for which the log is kept; `None` if there are none.
+    /// The lowest matched index among the members for which log is retained, or `None` if there are no such members.
     pub(crate) min_matched: Option<u64>,
-    /// The greatest index behind which [`LogView::kept`] bytes are left; `None` if the log has no more
-    /// than that.
+    /// The highest index up to which a purge leaves [`StorageView::retained_log_bytes`] of log. `None` if the log is no
+    /// larger than that.
     pub(crate) retention_index: Option<u64>,
-    /// Bytes of the volume; 0 if unknown.
+    /// The size of the volume, or 0 if it is unknown.
     pub(crate) volume_bytes: u64,
-    /// Whether the disk is below its mark: then the size of the log does not matter.
+    /// Whether this node is low on disk space. A snapshot is then taken regardless of the log's size.
     pub(crate) low_on_disk: bool,
-    /// Whether message history is being deleted for lack of disk space, or soon will be.
+    /// Whether message history has reached half its limit, and so is being deleted for lack of disk space or soon will
+    /// be.
     pub(crate) limits_history: bool,
-    /// About how many bytes of jobs there are.
+    /// The approximate size of the live data: jobs and message history.
     pub(crate) job_bytes: u64,
-    /// Whether this node leads and a member that is there needs a snapshot, or will: it is left out. Its disk may have no room for
-    /// the newest, and for one without the jobs that are gone since.
+    /// Whether this node is the leader, and a reporting member needs a snapshot or, being excluded, will need one. That
+    /// member's disk may be too small for the current snapshot, but large enough for one without the jobs deleted
+    /// since.
     pub(crate) peer_needs_snapshot: bool,
 }
 
 impl StorageView {
-    /// Bytes of log that the volume bears.
+    /// The log's share of the volume, in bytes.
     fn log_bytes_max(&self) -> u64 {
         match self.volume_bytes {
             0 => u64::MAX,
@@ -76,7 +82,8 @@ impl StorageView {
         }
     }
 
-    /// Bytes of log that are kept for live members that lack them.
+    /// The bytes of log to retain for lagging members: 1/16 of the volume, or 1/64 if it is low, up to
+    /// [`RETAINED_LOG_BYTES_MAX`].
     pub(crate) fn retained_log_bytes(volume_bytes: u64, low_on_disk: bool) -> u64 {
         let divisor = if low_on_disk {
             8 * LOG_SHARE_DIVISOR
@@ -91,7 +98,7 @@ impl StorageView {
 }
 
 impl SnapshotPolicy {
-    /// Whether to take a snapshot now. Saying so counts as having begun one.
+    /// Whether to take a snapshot now. If so, the policy assumes that the caller starts one.
     pub(crate) fn should_snapshot(&mut self, view: &StorageView) -> bool {
         let log_bytes_max = view.log_bytes_max();
         let log_is_large = view.log_bytes
@@ -104,7 +111,8 @@ impl SnapshotPolicy {
         if let Some((index, _)) = newest {
             self.requested = self.requested.split_off(&index);
         }
-        // Of one from before this process nothing is known.
+        // The contents of a snapshot from before this process started are unknown, so a new one is assumed to be
+        // smaller.
         let is_smaller = newest.is_none_or(|(_, job_bytes)| view.job_bytes < job_bytes / 2);
         let refresh_for_peer = view.peer_needs_snapshot && has_new_entries && is_smaller;
         let urgent = view.log_bytes > log_bytes_max
@@ -120,8 +128,8 @@ impl SnapshotPolicy {
         {
             return false;
         }
-        // The wish for room is granted even if nothing new is to be saved: what may be purged
-        // meanwhile is not known here.
+        // A low disk triggers a snapshot even without new entries, because this function cannot tell what has become
+        // purgeable meanwhile.
         let due = (log_is_large && has_new_entries) || refresh_for_peer || view.low_on_disk;
         if due {
             self.last_started = Some(view.now);
@@ -130,10 +138,12 @@ impl SnapshotPolicy {
         due
     }
 
-    /// Whether to give the room of deleted jobs back now, and so to make the newest snapshot smaller: the
-    /// disk is short, and either an eighth of what there was the last time is gone, or that is a while
-    /// ago; or a member needs the snapshot or history needs the space, and most of it is deleted jobs. Returning true
-    /// counts as starting the compaction.
+    /// Whether to compact the state now, which frees the space of deleted jobs and makes later snapshots smaller. If
+    /// so, the policy assumes that the caller starts the compaction.
+    ///
+    /// It compacts if a peer needs a snapshot and the state is mostly garbage. It also compacts to free space, if the
+    /// disk is low, or if history is being limited and the state is mostly garbage. That requires that an eighth of the
+    /// live data has been deleted since the last compaction, or a minute has passed.
     pub(crate) fn should_compact(&mut self, view: &StorageView) -> bool {
         let is_worth_it = self
             .last_compaction
@@ -153,10 +163,10 @@ impl SnapshotPolicy {
         due
     }
 
-    /// Up to which index the log may be purged now, if further than before.
+    /// Returns the index up to which the log may be purged, if it is higher than the last one returned.
     pub(crate) fn next_purge_index(&mut self, view: &StorageView) -> Option<u64> {
         let purge_limit = match view.min_matched {
-            // What is behind the kept bytes goes, whoever lacks it.
+            // Entries before the retained bytes are purged even if a member still lacks them.
             Some(min_matched) => min_matched.max(view.retention_index.unwrap_or(0)),
             None => u64::MAX,
         };
@@ -174,7 +184,7 @@ mod tests {
 
     const MIB: u64 = 1024 * 1024;
 
-    /// Entries of 1 MiB each, none of them in a snapshot.
+    /// Returns a view at `seconds` with `entries` entries of 1 MiB each, and no snapshot.
     fn view_at(seconds: u64, entries: u64) -> StorageView {
         StorageView {
             now: Duration::from_secs(seconds),

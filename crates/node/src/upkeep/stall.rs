@@ -1,56 +1,62 @@
+//! Detects a log writer or `apply` that has pending work but makes no progress.
+//!
+//! Heartbeats do not wait for the disk, so a leader with a hung disk would keep its leadership. After [`STALL_TIMEOUT`]
+//! it therefore transfers leadership, and a log write that takes [`FATAL_WRITE_TIMEOUT`] counts as failed. Time during
+//! which the whole process was paused does not count. See design 10.7.
+
 use std::time::Duration;
 
-/// How long log write or apply of a leader may stand still although there is work.
+/// How long the log writer or `apply` may make no progress on pending work before the node counts as stalled.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long one log write may be outstanding before it counts as failed.
+/// How long one log write may be pending before it counts as failed.
 pub(super) const FATAL_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A look that comes so late after the one before tells that the process stood still (stopped, its
-/// machine paused): nothing could come back meanwhile, which says nothing of disk or apply.
+/// A gap this long between two checks means that the process or its machine was paused. The missing progress then says
+/// nothing about the disk or `apply`.
 const PAUSE_THRESHOLD: Duration = Duration::from_millis(1_500);
 
-/// How far the two conveyors of a node have come, and how far they have work.
+/// The positions of a node's log writer and `apply`, and of the work submitted to each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProgressSample {
-    /// Indexes handed to the log writer.
+    /// The last index submitted to the log writer.
     pub submitted: u64,
-    /// Indexes that it has written.
+    /// The last index that the log writer has written.
     pub written: u64,
-    /// Committed indexes.
+    /// The last committed index.
     pub committed: u64,
-    /// Applied indexes.
+    /// The last applied index.
     pub applied: u64,
-    /// How long the oldest outstanding log write has been so.
+    /// How long the oldest pending log write has been waiting.
     pub oldest_write_age: Option<Duration>,
 }
 
-/// What state still calls for.
+/// The result of a stall check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StallStatus {
-    /// It moves, or has nothing to do.
+    /// The log writer and `apply` are advancing or idle.
     Progressing,
-    /// Hand leadership over, and don't stand again before it moves.
+    /// The named activity has stalled. The node must transfer leadership, and must not campaign until it advances
+    /// again.
     Stalled(&'static str),
-    /// A failed write: close all sockets, then abort.
+    /// A log write has timed out, and the process must stop.
     Fatal,
 }
 
-/// Notices that a log write or apply does not move. Source: design 10.7.
+/// Remembers when the log writer and `apply` last advanced. Times are durations since the node's start.
 #[derive(Debug, Default)]
 pub(crate) struct StallDetector {
     previous: ProgressSample,
     last_check: Duration,
-    /// Since when the looks came in time.
+    /// When the last pause of the process ended.
     running_since: Duration,
     log_progress_at: Duration,
     apply_progress_at: Duration,
 }
 
 impl StallDetector {
-    /// Judges the progress seen at `now` (since the node's start). To be called at least every
-    /// half second: what moved in between is noticed only here. After a look that comes much later
-    /// everything has its full time again.
+    /// Checks the progress measured at `now`. Call it at least every half second, because progress is noticed only
+    /// here. After a gap of [`PAUSE_THRESHOLD`], all timeouts start again.
     pub(crate) fn check(&mut self, now: Duration, mut progress: ProgressSample) -> StallStatus {
         if now.saturating_sub(self.last_check) >= PAUSE_THRESHOLD {
             (
@@ -112,7 +118,7 @@ mod tests {
                 StallStatus::Progressing
             );
         }
-        // Work that has just come is not late by the idle time before it.
+        // The idle time before new work does not count toward a stall.
         let work = ProgressSample {
             submitted: 10,
             ..idle
@@ -164,8 +170,8 @@ mod tests {
         assert_eq!(statuses[20], StallStatus::Fatal);
     }
 
-    /// Found by freezing a leader for twelve seconds: the write that was on its way just then had
-    /// been "outstanding" for all of them at the first look after the thaw, and the node died of it.
+    /// A write that is in flight when the process is frozen looks very old at the first check afterward. The node must
+    /// not treat it as failed.
     #[test]
     fn a_process_pause_is_not_a_stall() {
         let mut detector = StallDetector::default();
@@ -180,7 +186,7 @@ mod tests {
             detector.check(secs(1.0), busy(0.1)),
             StallStatus::Progressing
         );
-        // Stopped for 13 s.
+        // The process was paused for 13 s.
         assert_eq!(
             detector.check(secs(14.0), busy(13.1)),
             StallStatus::Progressing
@@ -189,7 +195,7 @@ mod tests {
             detector.check(secs(15.0), busy(14.1)),
             StallStatus::Progressing
         );
-        // What hangs from then on is found out as ever.
+        // A stall that continues after the pause is still detected.
         let stalled = StallStatus::Stalled("writing the log");
         for second in 16..24 {
             let now = f64::from(second);

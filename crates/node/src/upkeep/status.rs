@@ -1,3 +1,5 @@
+//! Builds the report that `trellis status` shows.
+
 use std::sync::atomic::Ordering;
 
 use serde::Serialize;
@@ -11,148 +13,146 @@ use crate::membership::{
     replacement,
 };
 
-/// How a node and its cluster are, as this node knows it. For people and programs; fields may be
-/// added.
+/// The status of a node and its view of the cluster. Both people and programs read it, and later versions may add
+/// fields.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
-    /// This node's id, sixteen hexadecimal digits.
+    /// This node's ID, in sixteen hexadecimal digits.
     pub node: String,
-    /// Its stable name.
+    /// This node's stable name.
     pub name: String,
-    /// The version of its binary.
+    /// The version of this node's binary.
     pub version: String,
-    /// The cluster that it is bound to.
+    /// The ID of the cluster that this node is bound to.
     pub cluster: Option<String>,
-    /// `forming`, `hello`, `running` or `stopped`.
+    /// The startup stage: `forming` (bootstrapping), `hello`, `running` or `stopped`.
     pub stage: &'static str,
-    /// Who is waited for and why, or why it stopped.
+    /// What the node is waiting for, or why it has stopped.
     pub waits_for: Option<String>,
-    /// Whether clients should be sent here, as `/readyz` says.
+    /// Whether clients should be sent to this node, as `/readyz` reports.
     pub ready: bool,
-    /// Why not: what was found by each check that failed.
+    /// The descriptions of the health checks that failed.
     pub not_ready: Vec<String>,
-    /// `leader`, `follower`, `candidate`, `learner` or `stopped`.
+    /// The Raft role: `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub role: &'static str,
-    /// Whether it leads and a majority acknowledges it.
+    /// Whether this node is the leader, and a majority has recently acknowledged it.
     pub leads: bool,
-    /// The leader's name, if one is heard.
+    /// The leader's name, if this node is in contact with one.
     pub leader: Option<String>,
-    /// The newest term known.
+    /// The latest term that this node knows.
     pub term: u64,
     /// The last index in the log, committed or not.
     pub last_log: u64,
-    /// The last committed index known.
+    /// The last index that this node knows to be committed.
     pub committed: u64,
     /// The last applied index.
     pub applied: u64,
-    /// The last index that is synced to the own disk.
+    /// The last index that is synced to this node's disk.
     pub flushed: u64,
     /// The last index in the newest durable snapshot.
     pub snapshot: Option<u64>,
-    /// The last index that is gone from the log.
+    /// The last index that has been purged from the log.
     pub purged: Option<u64>,
-    /// The state's digest and the applied index that it belongs to.
+    /// The latest digest of this node's state.
     pub digest: Option<Digest>,
-    /// Differences found between replicas since the start.
+    /// The number of digest mismatches between replicas that this process has found.
     pub digest_mismatches: u64,
-    /// Why this node's state is not relied upon: it is out until it is rebuilt.
+    /// Why this node is quarantined. It serves no clients until it is rebuilt.
     pub quarantined: Option<String>,
-    /// From whose state this node's differs while no majority tells which is right.
+    /// Describes a divergence from another node while no majority shows which state is correct.
     pub in_doubt: Option<String>,
-    /// Another cluster serves that this one has taken the place of, or the other way round.
+    /// A warning that this cluster and one that replaced it, or that it replaced, are both serving clients.
     pub forked: Option<String>,
-    /// The open origin, `node/run`: client listeners are open.
+    /// This node's incarnation as `node/epoch`, while its client listeners are open.
     pub origin: Option<String>,
-    /// Whether client listeners are open.
+    /// Whether the client listeners are open.
     pub doors_open: bool,
-    /// Whether the node is on its way out.
+    /// Whether the node is draining.
     pub draining: bool,
-    /// How far a drain is that waits, in words: `drained` at its end.
+    /// The current step of a graceful drain. The last step is `drained`.
     pub drain: Option<String>,
     /// The replicated feature level.
     pub feature_level: u32,
-    /// The highest that this binary understands.
+    /// The highest feature level that this binary supports.
     pub feature_level_max: u32,
-    /// What is left to do until the cluster is at the level of its newest member; `None` if it is.
+    /// The progress of an upgrade, or `None` if no member supports a higher feature level than the cluster's.
     pub upgrade: Option<UpgradeStatus>,
-    /// Jobs in the cluster.
+    /// The number of jobs in the cluster.
     pub jobs: u64,
-    /// Tubes in the cluster.
+    /// The number of tubes in the cluster.
     pub tubes: u64,
-    /// Body bytes in the cluster.
+    /// The total size of all job bodies, in bytes.
     pub job_bytes: u64,
-    /// Cluster time, in milliseconds, of the last applied entry.
+    /// The cluster time of the last applied entry, in milliseconds.
     pub time_ms: u64,
-    /// Whether puts of this node's own clients are refused (SIGUSR1).
+    /// Whether this node refuses the puts of its own clients (SIGUSR1).
     pub puts_refused_here: bool,
-    /// Whether puts are refused on all nodes, for want of disk or of memory.
+    /// Whether all nodes refuse puts, for lack of disk space or memory.
     pub puts_refused: bool,
-    /// Why.
+    /// Why all nodes refuse puts.
     pub puts_refused_for: Option<String>,
-    /// The most jobs that there may be: as many as the smallest member's memory holds.
+    /// The limit on the number of jobs, which follows the memory of the smallest member.
     pub jobs_max: u64,
-    /// The most bytes of bodies: as many as the disks of a majority hold.
+    /// The limit on the total size of bodies, which follows the disks of a majority.
     pub job_bytes_max: u64,
-    /// Whether the cluster goes on without this node, whose disk is short.
+    /// Whether this node is excluded for lack of disk space, so that the cluster continues without it.
     pub left_out: bool,
-    /// Whose disks are below the mark, as this node sees it.
+    /// The names of the voters that this node considers low on disk space.
     pub short_of_disk: Vec<String>,
-    /// What learners wait for, as the leader sees it.
+    /// Why each learner cannot be promoted yet. Only the leader fills this in.
     pub changes: Vec<String>,
-    /// Room on the own volume; `None` while it is not known, as of a node that takes no part yet.
+    /// The space on this node's volume. It is first measured after the node has started Raft.
     pub disk: Option<DiskSpace>,
-    /// Whether this node speaks TLS with the others: `off`, `both` or `required`.
+    /// This node's TLS mode for peer connections: `off`, `both` or `required`.
     pub peer_tls: &'static str,
-    /// What is to do next on the way to `required`, or what is in it; `None` if nothing is.
+    /// The next step toward `required` on all nodes, or the error that prevents it.
     pub peer_tls_next: Option<String>,
-    /// Every member.
+    /// All members, including this node.
     pub members: Vec<MemberStatus>,
 }
 
-/// A digest and where it was taken.
+/// A digest of the state, and the applied index at which it was taken.
 #[derive(Clone, Debug, Serialize)]
 pub struct Digest {
-    /// The applied index.
     pub index: u64,
-    /// Sixteen hexadecimal digits.
+    /// The digest, in sixteen hexadecimal digits.
     pub value: String,
 }
 
-/// One member, as this node knows it: from the leader's own view there, else from its table.
+/// This node's view of one member. The leader observes members directly, and other nodes rely on the member table.
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
-    /// Its id.
+    /// The member's ID.
     pub node: String,
-    /// Its name.
     pub name: String,
-    /// Its peer address.
+    /// The member's peer address.
     pub address: String,
-    /// Whether it votes.
+    /// Whether the member is a voter rather than a learner.
     pub voter: bool,
-    /// Whether it leads.
+    /// Whether the member is the leader.
     pub leader: bool,
-    /// Heard lately: by the leader, or as the leader's table tells.
+    /// Whether the member is live: it answers the leader's pings or, as seen from another node, has a recent report.
     pub present: bool,
-    /// Why not, as this node found when it tried to reach it; `None` if it is present or was not tried yet.
+    /// Why the member is not live, according to this node's probe. `None` if it is live or has not been probed yet.
     pub why_absent: Option<String>,
-    /// Milliseconds since its last report; `None` if there was none.
+    /// The age of the member's latest report in milliseconds, or `None` if there is none.
     pub report_age_ms: Option<u64>,
-    /// Entries that it lacks of the leader's log; only the leader knows.
+    /// The number of entries by which the member trails the leader's log. Only the leader fills this in.
     pub lag: Option<u64>,
-    /// Its state is not relied upon: it serves no clients and does not lead. `None` of a member that
-    /// has not been heard lately: one whose files are damaged takes part in nothing.
+    /// Whether the member is quarantined. An outdated report that says it is not gives `None`, because a node with
+    /// corrupt files stops reporting.
     pub quarantined: Option<bool>,
-    /// Its last applied index.
+    /// The last applied index that the member reported.
     pub applied: Option<u64>,
-    /// The version of its binary.
+    /// The version of the member's binary.
     pub version: Option<String>,
-    /// Room on its volume; `None` if it has not told.
+    /// The space on the member's volume, if it has reported that.
     pub disk: Option<DiskSpace>,
-    /// Whether it speaks TLS with others: `off`, `both` or `required`; `None` if it has not told.
+    /// The member's TLS mode for peer connections (`off`, `both` or `required`), if it has reported one.
     pub peer_tls: Option<String>,
 }
 
-/// Why puts get `OUT_OF_MEMORY` on all nodes; `None` if they are taken.
+/// Returns why all nodes reply `OUT_OF_MEMORY` to puts, or `None` if puts are accepted.
 pub(super) fn puts_refused_reason(
     context: &ClusterContext,
     server: &ServerView,
@@ -166,7 +166,7 @@ pub(super) fn puts_refused_reason(
                     .to_owned(),
             );
         }
-        // Before the start there is no bound and no job.
+        // The limits are all zero while the node is starting, which does not mean that they are reached.
         return (capacity != CapacityLimits::default()).then(|| capacity.reached_limit(server))?;
     }
     let low_disk = context.low_disk_voters.lock();
@@ -194,7 +194,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             .get(&id)
             .map(|member| member.name.clone())
     };
-    // Of one moment: whoever compares nodes relies on it.
+    // Read these under one lock. Tools that compare nodes rely on the values belonging to the applied index.
     let (server, capacity, time, applied) = consensus
         .map(|consensus| {
             consensus.with_machine_and_index(|machine, applied| {

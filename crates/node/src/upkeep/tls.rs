@@ -1,20 +1,22 @@
-//! Whether the members speak TLS with one another, and what is left to do until they all have to.
+//! Guides an operator through enabling TLS between the nodes of a running cluster, from `off` through `both` to
+//! `required`.
 
 use trellis_tls::TlsMode;
 
 use crate::membership::ClusterContext;
 
-/// Why this node speaks without TLS to some member that knows it; `None` if it does not.
+/// Returns why this node has fallen back to plaintext with a member, or `None` if it has not.
 pub(super) fn tls_error(context: &ClusterContext) -> Option<String> {
     let errors = context.peers.tls_status().fallback_reasons;
-    // One who has left, or moved, troubles nobody.
+    // Ignore errors for addresses that are no longer in the membership.
     context.membership().members.values().find_map(|member| {
         let reason = errors.get(&member.address)?;
         Some(format!("no TLS connection to {}: {reason}", member.name))
     })
 }
 
-/// What an operator who wants TLS between all nodes has to know; `None` without TLS, and when that is done.
+/// Returns the operator's next step toward requiring TLS on all nodes. Returns `None` if TLS is off on this node, or no
+/// step remains.
 pub(super) fn next_step(context: &ClusterContext) -> Option<String> {
     let mode = context.peers.tls_status().mode;
     if mode == TlsMode::Off {
@@ -32,6 +34,7 @@ pub(super) fn next_step(context: &ClusterContext) -> Option<String> {
     next_step_for(mode, &reported.collect::<Vec<_>>())
 }
 
+/// Each of `members` is a name, a TLS mode and a TLS error. An empty string means that none was reported.
 fn next_step_for(mode: TlsMode, members: &[(&str, String, String)]) -> Option<String> {
     let names_where = |predicate: &dyn Fn(&str) -> bool| {
         let names = members

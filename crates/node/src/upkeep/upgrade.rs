@@ -1,6 +1,11 @@
-//! The way from one feature level to the next. A cluster that was upgraded stays at its level, so that
-//! each node can go back to the version before, until a command needs the next one, somebody says that
-//! the upgrade is finished, or all members have run the new version for a day.
+//! Decides when an upgraded cluster raises its feature level.
+//!
+//! A higher level rules out a downgrade, so the cluster keeps its level after all members run a new version. The level
+//! rises when a command needs it, when an operator finishes the upgrade, or when all members have supported it for a
+//! day.
+//!
+//! A node passes its request to the leader in its reports, and the leader's `reconcile` task proposes the new level.
+//! See design 13.1.
 
 use std::{
     sync::Arc,
@@ -15,16 +20,17 @@ use trellis_queue::FEATURE_LEVEL;
 use crate::ClusterHandle;
 use crate::membership::{AdminError, ClusterContext, admin::CHANGE_TIMEOUT};
 
-/// How long all members have run a new version before the level rises by itself: time enough to find
-/// out that it does not do.
+/// How long all members must support a higher level before it is raised automatically. This leaves time to find a
+/// problem and downgrade.
 const AUTO_FINISH_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// What a node keeps of an upgrade. Lost when the process ends; the leader tells it again.
+/// A node's state for raising the feature level. It is kept only in memory; after a restart, the leader's responses
+/// restore the elapsed time.
 #[derive(Debug, Default)]
 pub(crate) struct UpgradeTracker {
-    /// The level that somebody on this node waits for, and until when.
+    /// The level that a caller on this node has requested, and when the request expires.
     request: Mutex<Option<(u32, Instant)>>,
-    /// The level above the cluster's that all members understand, and since when.
+    /// The level above the cluster's that all members support, and since when they have.
     supported: Mutex<Option<(u32, Instant)>>,
 }
 
@@ -36,7 +42,7 @@ impl UpgradeTracker {
         *request = Some((level.max(previous_level), until.max(previous_until)));
     }
 
-    /// The level that somebody on this node waits for; 0 if nobody does.
+    /// The level that a caller on this node is waiting for, or 0 if no request is current.
     pub(crate) fn requested_level(&self) -> u32 {
         let request = *self.request.lock();
         request
@@ -44,7 +50,8 @@ impl UpgradeTracker {
             .map_or(0, |(level, _)| level)
     }
 
-    /// All members understand `common`, as far as this node knows; `None` while it does not know all.
+    /// Records that `common` is the highest level that all members support. `None` means that a member has not
+    /// reported, and changes nothing.
     pub(crate) fn update(&self, common: Option<u32>, cluster_level: u32) {
         let Some(common) = common else { return };
         let mut supported = self.supported.lock();
@@ -55,7 +62,8 @@ impl UpgradeTracker {
         }
     }
 
-    /// The leader has known for `age` that all understand `level`.
+    /// Takes over the leader's earlier start time, if this node also sees that all members support `level`. The leader
+    /// has seen that for `age`.
     pub(crate) fn on_leader_report(&self, level: u32, age: Duration) {
         let leader_start = crate::now().checked_sub(age);
         if let (Some((own_level, since)), Some(leader_start)) =
@@ -66,13 +74,13 @@ impl UpgradeTracker {
         }
     }
 
-    /// The level above the cluster's that all members understand, and for how long.
+    /// The level above the cluster's that all members support, and for how long they have.
     pub(crate) fn supported(&self) -> Option<(u32, Duration)> {
         let (level, since) = (*self.supported.lock())?;
         Some((level, crate::since(since)))
     }
 
-    /// The level that is due without anybody asking for it; 0 if none is.
+    /// The level that all members have supported for [`AUTO_FINISH_DELAY`], or 0 if there is none.
     pub(crate) fn auto_finish_level(&self) -> u32 {
         self.supported()
             .filter(|(_, age)| *age >= AUTO_FINISH_DELAY)
@@ -80,18 +88,18 @@ impl UpgradeTracker {
     }
 }
 
-/// How far an upgrade is, as this node knows it.
+/// The progress of an upgrade, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct UpgradeStatus {
-    /// The level that the newest version among the members understands.
+    /// The highest feature level that any member supports.
     pub level: u32,
-    /// Members whose version does not, or that have not told.
+    /// The members that do not support that level, or have not reported.
     pub behind: Vec<String>,
-    /// Seconds until the level rises by itself; `None` while a member is behind.
+    /// The seconds until the level rises automatically, or `None` while a member is behind.
     pub rises_in_s: Option<u64>,
 }
 
-/// `None` if the cluster is at the newest level that a member understands, or not formed yet.
+/// Returns `None` if no member supports a higher level than the cluster's, or the cluster has no level yet.
 pub(crate) fn status(context: &ClusterContext) -> Option<UpgradeStatus> {
     let cluster_level = *context.applied_info.watch_level().borrow();
     let levels = member_levels(context);
@@ -111,7 +119,7 @@ pub(crate) fn status(context: &ClusterContext) -> Option<UpgradeStatus> {
     })
 }
 
-/// Each member with its version, and the highest level that it understands.
+/// Returns a label for each member, and the highest level that it supports if that is known.
 fn member_levels(context: &ClusterContext) -> Vec<(String, Option<u32>)> {
     let members = context.membership().members.into_values();
     let levels_by_member = members.map(|member| {
@@ -129,7 +137,7 @@ fn member_levels(context: &ClusterContext) -> Vec<(String, Option<u32>)> {
     levels_by_member.collect()
 }
 
-/// Keeps count of how long all members have been ready for the next level.
+/// Updates the record of how long all members have supported a higher level.
 pub(crate) fn track_supported_level(context: &ClusterContext) {
     let levels = member_levels(context).into_iter().map(|(_, level)| level);
     let common = levels.collect::<Option<Vec<u32>>>();
@@ -139,13 +147,13 @@ pub(crate) fn track_supported_level(context: &ClusterContext) {
 }
 
 impl ClusterHandle {
-    /// To be called with a command at hand that needs `level`
-    /// ([`Command::level`](trellis_queue::Command::level)), before it is submitted: has the cluster
-    /// rise to it, and returns when this node has applied that. At once if it has.
+    /// Asks the leader to raise the feature level to `level`, and waits until this node has applied that. Returns at
+    /// once if it already has. Call this before submitting a command that needs the level
+    /// ([`Command::level`](trellis_queue::Command::level)).
     ///
     /// # Errors
     ///
-    /// Who is behind: the upgrade is not finished.
+    /// Fails if the level has not risen within `CHANGE_TIMEOUT`. The error names any members that are behind.
     pub async fn require_level(&self, level: u32) -> Result<(), AdminError> {
         let context: &Arc<ClusterContext> = &self.0;
         let mut cluster_level = context.applied_info.watch_level();
@@ -169,12 +177,11 @@ impl ClusterHandle {
         })
     }
 
-    /// The new version is to stay: raises the feature level as far as all members understand it, after
-    /// which none of them can go back to an older version.
+    /// Raises the feature level to the highest that the members support. After that, none of them can be downgraded.
     ///
     /// # Errors
     ///
-    /// Who still runs an older version, or that there is no majority.
+    /// Fails if a member still runs an older version, or the level cannot be raised in time.
     pub async fn finish_upgrade(&self) -> Result<String, AdminError> {
         let context = &self.0;
         if !context.has_log() {
@@ -225,7 +232,7 @@ mod tests {
         assert_eq!(upgrade.supported(), None);
         upgrade.update(Some(2), 1);
         advance(23 * HOUR).await;
-        // A leader that has just been elected does not know everybody yet.
+        // A newly elected leader does not have all reports yet, which must not restart the delay.
         upgrade.update(None, 1);
         upgrade.update(Some(2), 1);
         assert_eq!(

@@ -1,5 +1,7 @@
-//! Whole nodes over real gRPC on loopback, each with a runtime of its own, so that one can be
-//! killed without asking it; storage is in memory and outlives its node.
+//! A test cluster of whole nodes that communicate over gRPC on the loopback interface.
+//!
+//! Each node has its own runtime, so that it can be killed without its cooperation. Its storage is in memory and
+//! survives the kill.
 
 use std::{
     collections::BTreeMap,
@@ -28,32 +30,32 @@ use trellis_testkit::process::free_port;
 use trellis_types::{JobId, NodeId, Priority, Seconds, limits};
 use trellis_wire::beanstalk::Request;
 
-/// How long anything may take that a cluster waits for.
+/// How long a test waits for any condition.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A lease for stories in which a silent node is given up.
+/// A node lease for tests that wait for an unreachable node to expire.
 pub const SHORT_LEASE: Duration = Duration::from_secs(3);
 
 /// The nodes of one test, by name.
 pub struct Cluster {
     hosts: BTreeMap<String, Host>,
     next_id: u64,
-    /// Of nodes that are started from now on: the default, or [`SHORT_LEASE`].
+    /// The node lease of nodes that are started from now on: the default, or [`SHORT_LEASE`].
     pub lease: Duration,
 }
 
-/// A node's place: its folder outlives the node.
+/// A simulated machine. Its address and data directory outlive the node that runs on it.
 struct Host {
     address: String,
     dir: DataDir,
     initial_members: Vec<String>,
     join: Vec<String>,
-    /// The node whose folder was copied for this place.
+    /// The host whose data directory was copied to this one. The node starts under that host's name.
     copy_of: Option<String>,
     process: Option<RunningNode>,
 }
 
-/// What lies on a node's disk.
+/// The contents of a node's data directory.
 pub struct DataDir {
     pub identity: Arc<MemoryIdentity>,
     pub log: MemoryLog,
@@ -83,9 +85,9 @@ impl DataDir {
 }
 
 impl Cluster {
-    /// Nodes that are to form one cluster together. None is started.
+    /// Creates hosts that will bootstrap one cluster together, without starting them.
     pub fn new(names: &[&str]) -> Self {
-        // RUST_LOG=trellis_node=info shows what the nodes say.
+        // Set RUST_LOG=trellis_node=info to see the nodes' logs.
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_thread_names(true)
@@ -110,12 +112,12 @@ impl Cluster {
         cluster
     }
 
-    /// A further node that is to join the cluster of `via`.
+    /// Adds a host whose node will join the cluster through the nodes in `via`.
     pub fn add_joining_host(&mut self, name: &str, via: &[&str]) {
         self.add_host(name, Vec::new(), via);
     }
 
-    /// A node that is to form a cluster with `absent`, which is never started.
+    /// Adds a host whose node will wait to bootstrap with the initial member `absent`.
     pub fn add_waiting_host(&mut self, name: &str, absent: &str) {
         let initial_members = vec![absent.to_owned(), name.to_owned()];
         self.add_host(absent, initial_members.clone(), &[]);
@@ -136,7 +138,7 @@ impl Cluster {
         self.hosts.insert(name.to_owned(), host);
     }
 
-    /// Another place, `name`, with a copy of the folder of `original` as it is now; that node goes on.
+    /// Adds the host `name` with a copy of the current data directory of `original`, which keeps running.
     pub fn clone_host(&mut self, original: &str, name: &str) {
         let Host {
             dir,
@@ -168,18 +170,18 @@ impl Cluster {
         &self.hosts[name].dir
     }
 
-    /// The data folder is lost.
+    /// Replaces the host's data directory with an empty one, which has a new node ID.
     pub fn wipe(&mut self, name: &str) {
         let id = self.fresh_id();
         self.host(name).dir = DataDir::empty(id);
     }
 
-    /// The data folder is replaced by a copy of another.
+    /// Replaces the identity in the host's data directory, and keeps its log and state.
     pub fn restore_identity(&mut self, name: &str, identity: MemoryIdentity) {
         self.host(name).dir.identity = Arc::new(identity);
     }
 
-    /// A copy of what is on the disk of a node that is not running.
+    /// Returns a copy of the log and state of a node that is not running.
     pub fn copy_storage(&mut self, name: &str) -> (MemoryLog, MemoryState) {
         let dir = &mut self.host(name).dir;
         let copy = (dir.log.crash(), dir.state.crash());
@@ -188,13 +190,13 @@ impl Cluster {
         copy
     }
 
-    /// The log and the state are replaced by older ones.
+    /// Replaces the host's log and state, and keeps its identity.
     pub fn restore_storage(&mut self, name: &str, log: MemoryLog, state: MemoryState) {
         let dir = &mut self.host(name).dir;
         (dir.log, dir.state) = (log, Arc::new(state));
     }
 
-    /// Takes the folder of `other`'s node of the same name.
+    /// Swaps data directories with the host of the same name in `other`.
     pub fn swap_dir(&mut self, name: &str, other: &mut Self) {
         std::mem::swap(&mut self.host(name).dir, &mut other.host(name).dir);
     }
@@ -265,11 +267,11 @@ impl Cluster {
         }
     }
 
-    /// Like `kill -9`: nothing is said to anybody.
+    /// Stops the node like `kill -9`, without notifying its peers. Unsynced data is lost.
     pub fn kill(&mut self, name: &str) {
         if let Some(RunningNode { runtime, node }) = self.host(name).process.take() {
             drop(node);
-            // Waits until no task of it can touch its folder any more.
+            // Wait until none of the node's tasks can write to its data directory.
             runtime.shutdown_timeout(WAIT_TIMEOUT);
             let dir = &mut self.host(name).dir;
             dir.log = dir.log.crash();
@@ -304,7 +306,7 @@ impl Cluster {
         running_hosts.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Runs a future on a node's own runtime, with a bound.
+    /// Runs `future` on the node's runtime, and panics after [`WAIT_TIMEOUT`].
     pub fn block_on<T: Debug>(&self, name: &str, future: impl Future<Output = T>) -> T {
         let bounded = async { tokio::time::timeout(WAIT_TIMEOUT, future).await };
         match self.process(name).runtime.block_on(bounded) {
@@ -313,7 +315,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until `look` sees what it wants; on time-out shows what was seen last.
+    /// Calls `poll` until it returns a value. After [`WAIT_TIMEOUT`], panics with the status of all running nodes.
     pub fn wait<T>(&self, description: &str, mut poll: impl FnMut(&Self) -> Option<T>) -> T {
         let start = Instant::now();
         loop {
@@ -329,7 +331,7 @@ impl Cluster {
         }
     }
 
-    /// Everybody's status, for a person who reads a failed test.
+    /// Describes the status of all running nodes, for the message of a failed test.
     pub fn describe(&self) -> String {
         let running = self.running();
         let lines = running.iter().map(|name| {
@@ -347,7 +349,7 @@ impl Cluster {
         });
     }
 
-    /// The leader that all the named agree on.
+    /// Waits until all the named nodes agree on a leader among them, and returns its name.
     pub fn wait_leader(&self, names: &[&str]) -> String {
         self.wait(&format!("a leader of {names:?}"), |cluster| {
             let leader = cluster.status(names[0]).leader?;
@@ -357,7 +359,7 @@ impl Cluster {
         })
     }
 
-    /// The members, as soon as there are `count`, as the named node knows, and all of them vote.
+    /// Waits until the named node lists `count` members, all of them voters, and returns them.
     pub fn wait_voters(&self, name: &str, count: usize) -> Vec<MemberStatus> {
         self.wait(&format!("{count} voters, as {name} knows"), |cluster| {
             let members = cluster.status(name).members;
@@ -366,7 +368,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until all the named have applied as much and hold equal states.
+    /// Waits until all the named nodes have the same applied index and state digest.
     pub fn wait_equal(&self, names: &[&str]) {
         self.wait(&format!("equal states of {names:?}"), |cluster| {
             let digest = |name: &&str| {
@@ -381,7 +383,7 @@ impl Cluster {
         });
     }
 
-    /// Puts one job through the named node and waits for its id.
+    /// Puts one job through the named node, and returns its ID.
     pub fn put(&self, name: &str, body: &str) -> u64 {
         let put = Request::Put {
             priority: Priority(0),
@@ -432,7 +434,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A client that remembers what it was told.
+/// Records the replies to a session, and why it was closed.
 #[derive(Default)]
 pub struct RecordingSink {
     pub replies: Mutex<Vec<SessionReply>>,

@@ -1,4 +1,4 @@
-//! Stories of nodes that form, leave and enter a cluster. Design 12.
+//! Tests of whole nodes that bootstrap, join and leave a cluster. See design 12.
 
 #[allow(unreachable_pub, missing_docs)]
 mod cluster;
@@ -163,7 +163,7 @@ fn a_cluster_of_one_grows_to_three() {
     cluster.add_joining_host("n2", &["n1"]);
     cluster.start("n2");
     cluster.wait_ready(&["n1", "n2"]);
-    // Over a follower.
+    // n3 joins through a follower.
     cluster.add_joining_host("n3", &["n2"]);
     cluster.start("n3");
     cluster.wait_ready(&["n1", "n2", "n3"]);
@@ -177,7 +177,7 @@ fn member_add_invites_a_node_that_waits() {
     let mut cluster = Cluster::new(&["n1"]);
     cluster.start("n1");
     cluster.wait_ready(&["n1"]);
-    // It waits for a node that never comes.
+    // n2 waits for an initial member that never starts.
     cluster.add_waiting_host("n2", "absent");
     let address = cluster.address("n2");
     let members = cluster.node("n1").cluster().clone();
@@ -212,7 +212,7 @@ fn a_removed_node_stops() {
     let followers: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
     let (via, victim) = (followers[0], followers[1]);
 
-    // Asked of a follower, which passes it on.
+    // Send the request to a follower, which forwards it to the leader.
     let members = cluster.node(via).cluster().clone();
     let refused = cluster.block_on(via, members.remove_member(victim, false));
     assert!(refused.is_err_and(|refused| refused.reason.contains("--force")));
@@ -259,7 +259,7 @@ fn a_node_with_a_stale_directory_stops_at_every_start() {
         cluster.kill("n3");
     }
 
-    // After a restart of all only the run can tell; it does.
+    // After a restart of all nodes, only the epoch can reveal the stale copy.
     cluster.kill_all();
     cluster.restore_identity("n3", older);
     cluster.start_all();
@@ -269,7 +269,7 @@ fn a_node_with_a_stale_directory_stops_at_every_start() {
     cluster.wait_ready(&["n1", "n2"]);
 }
 
-/// Its run is the newest, but acknowledged entries are gone: a disk that lied.
+/// The node's epoch is current, but its disk has lost entries that it acknowledged.
 #[test]
 fn a_disk_that_lost_acknowledged_entries_is_noticed_by_the_others() {
     let all = ["n1", "n2", "n3"];
@@ -284,7 +284,7 @@ fn a_disk_that_lost_acknowledged_entries_is_noticed_by_the_others() {
         cluster.put("n1", "letter");
     }
     cluster.wait_equal(&all);
-    // What was seen of it travels with its reports.
+    // Wait until n1 has a report from n3 that covers these entries.
     let applied = cluster.status("n1").applied;
     cluster.wait("n3's report", |cluster| {
         let members = cluster.status("n1").members;
@@ -299,7 +299,7 @@ fn a_disk_that_lost_acknowledged_entries_is_noticed_by_the_others() {
     assert!(error.to_string().contains("it has log index"), "{error}");
 }
 
-/// Somebody cloned its machine, or restored a snapshot of it beside it.
+/// This simulates a cloned machine that runs at the same time as the original.
 #[test]
 fn a_duplicate_of_a_running_node_stops_without_an_election() {
     let all = ["n1", "n2", "n3"];
@@ -322,7 +322,8 @@ fn a_duplicate_of_a_running_node_stops_without_an_election() {
         );
         cluster.kill(&copy);
         assert_eq!(cluster.status(&leader).term, term, "{original} was copied");
-        // Nor does it come back while the original is away: the others know better by its next report.
+        // The copy must also fail while the original is down. The original has incremented its epoch, which the peers
+        // learn from its next report.
         let copy_seen_at = std::time::Instant::now();
         for other in all.into_iter().filter(|other| *other != original) {
             cluster.wait("a report since then", |cluster| {
@@ -362,7 +363,7 @@ fn nodes_that_join_at_the_same_time_all_become_voters() {
     cluster.wait_equal(&all);
 }
 
-/// A change that stops half-way is completed by the next leader, whoever dies when.
+/// The next leader completes an interrupted replacement.
 #[test]
 fn a_replacement_completes_after_the_leader_dies() {
     let all = ["n1", "n2", "n3", "n4", "n5"];
@@ -378,7 +379,8 @@ fn a_replacement_completes_after_the_leader_dies() {
         cluster.kill(victim);
         cluster.wipe(victim);
         cluster.start(victim);
-        // At once when it is a learner; a little later it may be in the middle of the change.
+        // In the first round, kill the leader as soon as the learner exists. In later rounds, wait until the leader
+        // reports what the learner is waiting for, or has replaced the voter.
         cluster.wait("the newcomer", |cluster| {
             let status = cluster.status(&leader);
             let learner = status.members.iter().any(|member| !member.voter);
@@ -480,8 +482,8 @@ fn a_leader_is_removed_by_its_successor() {
     cluster.wait_equal(&rest);
 }
 
-/// Design 14. Without this somebody would stand only after the leader's lease of 900 ms and an
-/// election time-out of at least 500 ms.
+/// Without the fast election (design 14), a follower would campaign only after the leader lease of 900 ms and an
+/// election timeout of at least 500 ms.
 #[test]
 fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
     let all = ["n1", "n2", "n3"];
@@ -507,7 +509,7 @@ fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
     assert_eq!(cluster.status("n1").jobs, 10);
 }
 
-/// Design 10.7.
+/// See design 10.7.
 #[test]
 fn a_leader_with_a_stalled_log_transfers_leadership() {
     let all = ["n1", "n2", "n3"];
@@ -527,7 +529,8 @@ fn a_leader_with_a_stalled_log_transfers_leadership() {
     cluster.wait_equal(&all);
 }
 
-/// What was given to a worker that had gone would count, and everything else of older versions.
+/// Otherwise the first clients would get the behavior of older levels. For example, a job assigned to a disconnected
+/// worker would count as an attempt.
 #[test]
 fn a_new_cluster_accepts_no_client_before_it_has_its_feature_level() {
     for all in [&["n1"][..], &["n1", "n2", "n3"]] {
@@ -602,7 +605,7 @@ fn puts_are_refused_while_no_majority_has_space() {
 fn a_node_bound_to_an_abandoned_cluster_bootstraps_after_unbind() {
     let all = ["n1", "n2", "n3"];
     let mut cluster = Cluster::new(&all);
-    // Who began a first attempt has lost its folder since.
+    // n2 is bound from an earlier bootstrap, whose initializer has since lost its data directory.
     let abandoned = ClusterId(7);
     let bound = cluster.dir("n2").identity.bind(abandoned);
     assert!(bound.is_ok(), "{bound:?}");
@@ -616,7 +619,7 @@ fn a_node_bound_to_an_abandoned_cluster_bootstraps_after_unbind() {
         (cluster.status("n2").stage == "hello").then_some(())
     });
 
-    // It has asked others in the name of that cluster, so it starts afresh.
+    // n2 has already sent hellos as a node of that cluster, so unbinding stops it and it must restart.
     let members = cluster.node("n2").cluster().clone();
     let unbound = cluster.block_on("n2", members.unbind());
     assert!(unbound.is_ok(), "{unbound:?}");
@@ -646,8 +649,7 @@ fn only_a_bound_node_without_a_log_can_be_unbound() {
     assert!(refused.is_err_and(|refused| refused.reason.contains("member of cluster")));
 }
 
-/// A node speaks for its own origins only: what another one sends under its name would make a hole
-/// in its batches, or fill one.
+/// Batches that one node sent for another's incarnation could create or fill a gap in its batch numbers.
 #[test]
 fn a_node_can_open_a_forward_stream_only_for_its_own_incarnation() {
     let all = ["n1", "n2", "n3"];
@@ -700,7 +702,7 @@ fn a_node_can_open_a_forward_stream_only_for_its_own_incarnation() {
     );
 }
 
-/// A load balancer that believes a node whose clients are told errors sends more of them there.
+/// Otherwise a load balancer would keep sending clients to a node that can only return errors.
 #[test]
 fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
     let all = ["n1", "n2", "n3"];
@@ -743,7 +745,7 @@ fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
     });
 }
 
-/// What `status` and a refused change say of members that are gone.
+/// Checks how the status and a refused change describe members that are unreachable.
 #[test]
 fn status_and_errors_say_why_a_member_is_unreachable() {
     let all = ["n1", "n2", "n3"];
@@ -768,7 +770,7 @@ fn status_and_errors_say_why_a_member_is_unreachable() {
         });
     }
 
-    // Somebody else's program has its port: the admin port, say.
+    // Another program, such as an HTTP server, now listens on the member's peer port.
     let listener = std::net::TcpListener::bind(cluster.address(victim)).expect("the port is free");
     std::thread::spawn(move || {
         use std::io::{Read as _, Write as _};

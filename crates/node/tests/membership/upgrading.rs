@@ -1,4 +1,4 @@
-//! A cluster that an older version has left behind, and its way to the next feature level.
+//! Tests that a cluster created by an older version keeps its feature level until the upgrade is finished.
 
 use tokio::{runtime::Builder, time::timeout};
 use trellis_consensus::{Consensus, ConsensusSettings, Member, Payload, testing::LocalNetwork};
@@ -9,7 +9,7 @@ use trellis_types::Timestamp;
 
 use crate::cluster::{Cluster, WAIT_TIMEOUT};
 
-/// Writes the folder of `name` as a cluster of one at level 1.
+/// Writes the data directory of a single-node cluster at feature level 1 to the host `name`.
 fn write_level_1_dir(cluster: &Cluster, name: &str) {
     let dir = cluster.dir(name);
     let id = dir.identity.node();

@@ -1,3 +1,5 @@
+//! A test client that submits beanstalkd requests directly to a data plane and receives the replies as text.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -68,7 +70,7 @@ impl Client {
         self.session.submit(&mut batch);
     }
 
-    /// The next `count` words that it hears.
+    /// Waits for the next `count` replies. Panics after [`WAIT_TIMEOUT`].
     pub async fn receive_many(&self, count: usize) -> Vec<String> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
@@ -92,11 +94,12 @@ impl Client {
         self.receive_many(1).await.remove(0)
     }
 
-    /// What it has heard and nobody asked for.
+    /// Returns the replies that have arrived and have not been consumed, without waiting.
     pub fn unread_replies(&self) -> Vec<String> {
         self.inbox.replies.lock().clone()
     }
 
+    /// Sends a request and waits for the next reply.
     pub async fn call(&self, request: Request) -> String {
         self.send([request]);
         self.receive().await

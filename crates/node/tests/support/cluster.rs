@@ -1,5 +1,5 @@
-//! A cluster of cores in one process: Raft, log, state and network in memory, and words for the
-//! stories in the files beside this folder.
+//! An in-process cluster of data planes for the integration tests. The Raft log, the stored state and the network are
+//! in memory.
 
 #![allow(unreachable_pub, reason = "compiled into each file of stories")]
 #![allow(dead_code, reason = "every story uses some of the words")]
@@ -32,10 +32,10 @@ use trellis_types::{Epoch, NodeId};
 pub use client::{Client, POLL, RESERVE, delete, put, put_with, tube};
 use wires::FakePeers;
 
-/// Nothing in a test takes longer, however busy the machine is.
+/// The timeout of every wait. It is generous, so that tests also pass on a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until `look` finds what it looks for; tells what it saw last when patience ends.
+/// Calls `check` until it succeeds. After [`WAIT_TIMEOUT`], panics with its last error.
 pub async fn eventually<T>(description: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -73,7 +73,7 @@ pub fn member(id: u64) -> Member {
 }
 
 impl Cluster {
-    /// Nodes 1 to `count`, formed, running, and open for clients.
+    /// Starts a cluster of the nodes 1 to `count`, and waits until all of them serve clients.
     pub async fn new(count: u64) -> Self {
         Self::with_settings(count, NodeSettings::default()).await
     }
@@ -155,7 +155,6 @@ impl Cluster {
         &self.nodes[&id]
     }
 
-    /// The node serves clients.
     pub async fn wait_until_serving(&self, id: u64) {
         let state = self.node(id).data_plane.serving_state();
         eventually("open doors", || match &*state.borrow() {
@@ -185,7 +184,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Who leads with a majority behind it.
+    /// Waits for a leader that a majority has recently acknowledged, and returns its ID.
     pub async fn leader(&self) -> u64 {
         self.leader_other_than(0).await
     }
@@ -207,7 +206,7 @@ impl Cluster {
         .await
     }
 
-    /// Some node that does not lead.
+    /// Returns the ID of a node other than the leader.
     pub async fn follower(&self) -> u64 {
         let leader = self.leader().await;
         *self
@@ -217,7 +216,7 @@ impl Cluster {
             .expect("more than one node")
     }
 
-    /// The process of a node is gone.
+    /// Stops a node as if its process had died. The returned value can be passed to [`Self::restart`].
     pub async fn kill(&mut self, id: u64) -> TestNode {
         self.raft.detach(NodeId(id));
         self.peers.detach(NodeId(id));
@@ -227,25 +226,25 @@ impl Cluster {
         node
     }
 
-    /// It comes back with what its disk had.
+    /// Restarts a killed node with the log and state that survive a crash.
     pub async fn restart(&mut self, id: u64, dead: TestNode) {
         self.start_node(id, dead.log.crash(), dead.state.crash(), dead.epoch_counter)
             .await;
     }
 
-    /// Nothing gets to or from `id`.
+    /// Blocks all messages to and from node `id`.
     pub fn isolate(&self, id: u64) {
         self.raft.isolate(NodeId(id));
         self.peers.isolate(NodeId(id));
     }
 
-    /// Nothing gets from one to the other.
+    /// Blocks the messages from `from` to `to`, but not those in the other direction.
     pub fn cut(&self, from: u64, to: u64) {
         self.raft.cut(NodeId(from), NodeId(to));
         self.peers.cut(NodeId(from), NodeId(to));
     }
 
-    /// Nobody reaches anybody.
+    /// Blocks all messages between nodes.
     pub fn isolate_all(&self) {
         for id in self.nodes.keys() {
             self.isolate(*id);
@@ -261,7 +260,7 @@ impl Cluster {
         self.node(id).consensus.with_machine(read)
     }
 
-    /// All nodes hold the same state.
+    /// Waits until all running nodes have the same applied index and digest.
     pub async fn wait_for_convergence(&self) {
         eventually("agreement", || {
             let states: Vec<_> = self

@@ -1,3 +1,5 @@
+//! An in-memory implementation of [`PeerCalls`], with which tests can partition the network.
+
 use std::{
     collections::{BTreeMap, HashSet},
     sync::Arc,
@@ -12,14 +14,15 @@ use trellis_node::{DataPlane, PeerCalls};
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
-/// The wires between cores, as consensus has its own for Raft.
+/// The network between the data planes. Raft messages use a separate one.
 #[derive(Clone, Default)]
 pub struct FakePeers(Arc<FakePeersState>);
 
 struct FakePeersState {
     data_planes: Mutex<BTreeMap<NodeId, DataPlane>>,
-    /// From whom to whom nothing gets; and how often somebody was detached.
+    /// The pairs of sender and receiver whose messages are held back.
     cuts: watch::Sender<HashSet<(NodeId, NodeId)>>,
+    /// The nodes that have been killed and not restarted.
     detached: watch::Sender<HashSet<NodeId>>,
 }
 
@@ -91,7 +94,7 @@ impl FakePeers {
     }
 }
 
-/// One node's end of the wires.
+/// One node's access to the network.
 #[derive(Clone)]
 pub struct PeerEndpoint {
     peers: FakePeers,
@@ -99,7 +102,7 @@ pub struct PeerEndpoint {
 }
 
 impl PeerEndpoint {
-    /// Carries messages while both ends live and the cable is whole.
+    /// Relays a stream until either node is detached. Messages are held back while the direction is cut.
     fn relay<T: Send + 'static>(
         &self,
         from: NodeId,

@@ -6,7 +6,7 @@ struct Field {
     name: &'static str,
     min: u32,
     max: u32,
-    /// The names of the values, starting at `min`.
+    /// The names of the values, such as months, starting at `min`.
     value_names: &'static [&'static str],
 }
 
@@ -109,7 +109,7 @@ impl Field {
         })
     }
 
-    /// Warns about a step that does not give the interval that it suggests.
+    /// Warns about a step that does not give the interval that it suggests, such as `*/45` for minutes.
     fn step_warning(&self, item: &str) -> Option<String> {
         let step: u32 = item.strip_prefix("*/")?.parse().ok()?;
         let (name, min, max) = (self.name, self.min, self.max);

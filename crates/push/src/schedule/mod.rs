@@ -1,7 +1,10 @@
-//! Messages that are sent at times: once, or again and again.
+//! Schedules, which send a message to a queue once or on a cron expression.
 //!
-//! A schedule is a document. It says when it is due next, and only who names its present version can replace it: so of two
-//! leaders that find it due one sends the message, and the other hears that it was sent.
+//! A schedule is a replicated document that contains its next run time. When that time comes, the leader submits one
+//! command that both replaces the document and sends the message. The command is a compare-and-swap on the document's
+//! version, so if two leaders find the same run due, one sends the message and the other gets a conflict.
+//!
+//! A schedule with a URL sends to a queue of its own, whose webhook delivers the message.
 
 mod cron_syntax;
 mod own_queues;
@@ -24,90 +27,93 @@ pub(crate) use scheduler::{run, send_now};
 pub use timing::{Timing, TimingError};
 pub(crate) use url_change::finish_url_change;
 
-/// For how many seconds a missed run is reported.
+/// How long [`Schedule::has_missed_run`] keeps reporting a missed run.
 const MISSED_REPORTED_FOR_S: i64 = 3_600;
 
-/// A schedule, as it is kept. What a newer release wrote stays.
+/// The stored document of a schedule. The field names are a stored format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// When.
+    /// When the schedule runs.
     pub timing: Timing,
-    /// Where its messages go.
+    /// The name of the queue that receives the messages.
     pub queue: String,
-    /// What it sends.
+    /// The message that each run sends.
     pub message: MessageTemplate,
-    /// What happens to times at which nothing could be sent.
+    /// What happens to runs that could not take place on time.
     #[serde(default)]
     pub missed: MissedRunPolicy,
-    /// It sends nothing.
+    /// Whether the schedule is paused, so that no run becomes due.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// When it is due next, in seconds since 1970; `None`: never again.
+    /// The time of the next run in seconds since 1970, or `None` if there is no further run.
     pub next: Option<i64>,
-    /// What became of the last time.
+    /// The latest run, if there has been one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<LastRun>,
-    /// When a run was last found to be late, in seconds since 1970.
+    /// When a missed run was last detected, in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missed_at: Option<i64>,
     /// A URL that was saved with this schedule and has not been set on its queue yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_url: Option<String>,
+    /// Fields that a newer release wrote. The scheduler preserves them.
     #[serde(flatten)]
     others: Map<String, Value>,
 }
 
-/// What a schedule sends.
+/// The message that a schedule sends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageTemplate {
-    /// Its body, in base64: JSON is sent as the text that it was.
+    /// The body in base64, so that a JSON body is sent exactly as it was written.
     body: String,
-    /// Its urgency.
+    /// The priority of the message.
     pub priority: u32,
 }
 
-/// What happens when a time is over and nothing could be sent then.
+/// What happens to runs that are more than a minute late, for example after an outage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MissedRunPolicy {
-    /// One message follows as soon as possible, for all that were missed.
+    /// One message is sent as soon as possible, for all missed runs together.
     #[default]
     Once,
-    /// They are left out.
+    /// Missed runs send no message.
     Skip,
 }
 
-/// The last time that a schedule was due.
+/// The record of a schedule's latest run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRun {
-    /// When it was due, in seconds since 1970.
+    /// When the run was due, in seconds since 1970.
     pub due: i64,
-    /// When the message was sent, or left out.
+    /// When the message was sent or the run was skipped, in seconds since 1970.
     pub at: i64,
-    /// Whether there is a message.
+    /// Whether the run sent a message.
     pub sent: bool,
-    /// How many times before it were left out or follow with this one.
+    /// The number of earlier missed runs that were skipped or merged into this one.
     #[serde(default, skip_serializing_if = "is_none")]
     pub missed: u32,
-    /// The totals of its queue just before the message was sent, which show later what became of it.
+    /// The totals of the queue just before the message was sent. Comparing them with later totals shows whether the
+    /// delivery succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<DeliveryTotals>,
 }
 
-/// How many deliveries of a queue have succeeded and failed.
+/// A queue's counts of finished messages and of failures. The failures include dead and expired messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveryTotals {
     done: u64,
     failed: u64,
 }
 
+/// Whether a count is 0, for serde's `skip_serializing_if`.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
 pub(crate) fn is_none(count: &u32) -> bool {
     *count == 0
 }
 
 impl MessageTemplate {
-    /// One with this body.
+    /// Creates a template with this body and priority.
     pub fn new(body: &[u8], priority: u32) -> Self {
         Self {
             body: STANDARD.encode(body),
@@ -115,19 +121,15 @@ impl MessageTemplate {
         }
     }
 
-    /// Its body.
+    /// Returns the decoded body.
     pub fn body(&self) -> Bytes {
-        // It was written here.
+        // [`Self::new`] encoded the text, so it is valid base64.
         STANDARD.decode(&self.body).unwrap_or_default().into()
     }
 }
 
 impl Schedule {
-    /// A new one, due next after `now` (seconds since 1970).
-    ///
-    /// # Errors
-    ///
-    /// [`BadTiming`]
+    /// Creates a schedule whose next run is the first one after `now` (seconds since 1970).
     pub fn new(
         timing: Timing,
         queue: &TubeName,
@@ -150,17 +152,17 @@ impl Schedule {
         })
     }
 
-    /// As it is kept; `None` if it can't be understood.
+    /// Parses a stored schedule. Returns `None` if it is invalid.
     pub fn read(value: &[u8]) -> Option<Self> {
         serde_json::from_slice(value).ok()
     }
 
-    /// To be kept.
+    /// Serializes the schedule for its document.
     pub fn to_bytes(&self) -> Bytes {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
-    /// The first times after `now`.
+    /// Returns up to `count` run times after `now`.
     pub fn next_times(&self, now: i64, count: usize) -> Vec<i64> {
         let mut times = Vec::new();
         let mut from = now;
@@ -173,8 +175,10 @@ impl Schedule {
         times
     }
 
-    /// Takes over the history of the schedule that it replaces. A run that is owed stays owed if the times are the
-    /// same; a pause ends without one.
+    /// Takes over the record of past runs from the schedule that this one replaces.
+    ///
+    /// If the timing is unchanged, the next run time is also kept, so a run that is already due still takes place. This
+    /// does not apply if the previous schedule was paused.
     pub fn inherit_from(&mut self, previous: Self) {
         if self.timing == previous.timing && !previous.paused && previous.next.is_some() {
             self.next = previous.next;
@@ -182,7 +186,8 @@ impl Schedule {
         (self.last, self.missed_at) = (previous.last, previous.missed_at);
     }
 
-    /// Whether a run is overdue, or was late or left out within the last hour.
+    /// Whether a run is more than a minute overdue, or a missed run was detected within the last hour. This is false
+    /// while the schedule is paused.
     pub fn has_missed_run(&self, now: i64) -> bool {
         let is_overdue = self
             .next
@@ -202,13 +207,14 @@ impl Schedule {
         })
     }
 
-    /// `None` once a message of its queue has been processed since the last run; until then, whether any has failed.
+    /// Returns whether a delivery in the schedule's queue has failed since the last run. Returns `None` if a message
+    /// has finished successfully since then, or the totals are unknown.
     pub fn failed_since_last_run(&self, machine: &Machine) -> Option<bool> {
         let (before, now) = (self.last.as_ref()?.totals?, self.delivery_totals(machine)?);
         (now.done == before.done).then_some(now.failed > before.failed)
     }
 
-    /// The command that sends its message; `None` if its queue has no name that a queue may have.
+    /// Builds the command that sends the schedule's message. Returns `None` if the queue's name is invalid.
     pub(crate) fn send_command(&self) -> Option<SendCommand> {
         let message = Message {
             body: self.message.body(),

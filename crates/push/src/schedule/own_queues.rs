@@ -1,5 +1,7 @@
-//! Deletes the queues of URL schedules that no longer use them. Creating and deleting such a schedule takes two
-//! commands, and the node may die between them; a queue may also outlive its schedule to deliver what is left.
+//! Deletes the queues that were created for schedules with a URL and are no longer used.
+//!
+//! Creating or deleting such a schedule takes separate commands for the queue and the document, and the node may crash
+//! between them. A queue also outlives its schedule while it still has messages to deliver.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +19,8 @@ pub const OWN_QUEUE_PREFIX: &str = trellis_types::SCHEDULE_QUEUE_PREFIX;
 pub(super) struct UnusedQueues(BTreeMap<TubeName, u64>);
 
 impl UnusedQueues {
-    /// Deletes those that are unused for the second time in a row, so never one whose schedule is being created.
+    /// Deletes the empty schedule queues that were also unused, at the same version, at the previous check. Waiting for
+    /// a second check protects a queue whose schedule is still being created.
     pub(super) async fn delete_unused(&mut self, data_plane: &DataPlane, used: &BTreeSet<&str>) {
         let unused = data_plane.with_machine(|machine| {
             let unused = machine.queues_with_consumers().filter(|(name, queue)| {
@@ -40,7 +43,7 @@ impl UnusedQueues {
                     purge: None,
                 };
                 if let Err(CommandError::Submit(_)) = data_plane.execute(drop).await {
-                    // The next check finds the rest.
+                    // The command could not be submitted. A later check deletes the remaining queues.
                     return;
                 }
             }

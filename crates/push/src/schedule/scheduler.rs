@@ -1,4 +1,7 @@
-//! Sends what is due, on the node that leads.
+//! The scheduler, which runs due schedules. Its task exists on every node, but acts only on the leader.
+//!
+//! It caches the parsed schedules, computes an update for each one that is due, and writes the update with a
+//! compare-and-swap on the document's version. If a write fails, the run stays due and is retried.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,43 +18,47 @@ use super::{
 };
 use crate::outgoing::{self, OutgoingMode};
 
-/// Between two looks at what schedules there are.
+/// The longest time between two checks of the schedules.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How late a message may be, in seconds, before its time counts as missed.
+/// A run that is later than this counts as missed.
 pub(super) const LATE_MAX_S: i64 = 60;
-/// How soon a message is tried again that was refused.
+/// The delay before a failed update is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The same when its time is missed.
+/// The delay before a failed update is retried, if the run already counts as missed.
 const MISSED_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Between two looks whether each next time is still the right one: rules of time zones change, and clocks are set back.
+/// How often unused queues are deleted and the next run times are recomputed. A run time can become wrong when time
+/// zone rules change or clocks are set back.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a schedule stays that is never due again, in seconds.
+/// How long a schedule without further runs is kept after its last run.
 const FINISHED_RETENTION_S: i64 = 7 * 24 * 3_600;
-/// A last time so far ahead, in seconds, was written by a wrong clock.
+/// A last run that is dated more than this far in the future was recorded by a wrong clock, and is ignored when the
+/// next run time is recomputed.
 const CLOCK_AHEAD_MAX_S: i64 = 24 * 3_600;
-/// Times that are counted as missed.
+/// The maximum number of missed runs that are counted in one update.
 const MISSED_RUNS_MAX: u32 = 10_000;
-/// Messages that are sent at the same time.
+/// The maximum number of updates that are written concurrently.
 const CONCURRENCY_MAX: u64 = 256;
-/// The node's memory for each of them. The largest takes about 1/32 of this while it is sent.
+/// The scheduler allows one concurrent update per this many bytes of the node's memory. The largest message takes about
+/// 1/32 of this while it is sent.
 const MEMORY_PER_MESSAGE: u64 = 4 << 20;
 
-/// A schedule as this node knows it.
+/// A parsed schedule and the version of its document.
 struct CachedSchedule {
     version: u64,
-    /// Without its message, which is read from the document when it is needed.
+    /// The schedule without its message, which is read from the document when it is needed.
     schedule: Schedule,
+    /// After a failed update, the time before which it is not retried.
     retry_at: Option<Instant>,
 }
 
-/// What is to be written, and whether a message goes with it.
+/// The new state of a schedule, and whether the command that stores it also sends the message.
 #[derive(Clone, Debug, PartialEq)]
 struct ScheduleUpdate {
     schedule: Schedule,
     sends_message: bool,
 }
 
-/// Works whenever this node leads, until `stop`.
+/// Runs due schedules whenever this node is the leader and outgoing messages are enabled. Returns when `stop` is set.
 pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver<bool>) {
     let concurrency = (memory_bytes / MEMORY_PER_MESSAGE).clamp(1, CONCURRENCY_MAX) as usize;
     let data_plane = node.data_plane().clone();
@@ -100,7 +107,7 @@ fn is_outgoing_on(node: &Node) -> bool {
     state == Some(OutgoingMode::On)
 }
 
-/// Takes in what has changed.
+/// Brings the cache up to date with the state machine. Only documents whose version has changed are parsed.
 fn refresh_cache(data_plane: &DataPlane, cached: &mut BTreeMap<String, CachedSchedule>) {
     let found = data_plane.with_machine(|machine| {
         let documents = machine.documents(DocumentKind::Schedule);
@@ -132,7 +139,8 @@ fn refresh_cache(data_plane: &DataPlane, cached: &mut BTreeMap<String, CachedSch
     }
 }
 
-/// What is to be done now. `times` if each next time is to be looked at.
+/// Returns the updates that are needed now, by schedule name. `None` deletes the schedule. With `check_next_times`,
+/// wrong next run times are also corrected.
 fn pending_updates(
     cached: &BTreeMap<String, CachedSchedule>,
     now: i64,
@@ -168,28 +176,31 @@ fn pending_updates(
     updates
 }
 
-/// Whether a schedule can be forgotten.
+/// Whether a schedule has no further runs and its retention has passed, so that it can be deleted.
 fn is_expired(schedule: &Schedule, now: i64) -> bool {
     let last = schedule.last.as_ref();
     schedule.next.is_none() && last.is_some_and(|last| last.at < now - FINISHED_RETENTION_S)
 }
 
-/// What a schedule is to do at `now`, if anything.
+/// Returns the update for a schedule whose run is due at `now`, or `None` if none is.
 fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
     let due = schedule
         .next
         .filter(|due| *due <= now && !schedule.paused)?;
-    // Without its time zone it waits: it must not end for that.
+    // If the next time cannot be computed, for example because the time zone is unknown here, return no update. Storing
+    // no next time would end the schedule.
     let after = |time| schedule.timing.next_after(time).ok();
     let mut next = after(due)?;
     let (mut last_due, mut missed) = (due, 0_u32);
     let is_missed = due < now - LATE_MAX_S;
-    // Those that are only a little late have a message each.
+    // Missed runs are merged up to this time. `Skip` stops before the runs that are only slightly late, so that each of
+    // those still sends its message.
     let until = match schedule.missed {
         MissedRunPolicy::Once => now,
         MissedRunPolicy::Skip => now - LATE_MAX_S - 1,
     };
-    // Each step parses the expression, and older releases accepted any length.
+    // Counting a missed run parses the expression again, so only one is counted for an overlong expression. Older
+    // releases accepted any length.
     let missed_max = match &schedule.timing {
         Timing::Cron { cron, .. } if cron.len() > CRON_BYTES_MAX => 1,
         _ => MISSED_RUNS_MAX,
@@ -224,7 +235,8 @@ fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
     })
 }
 
-/// The schedule with the right next time, if it has another one.
+/// Recomputes the next run time of a cron schedule, and returns the changed schedule if it differs. The time normally
+/// stays after the last run, so a clock that was set back does not repeat runs.
 fn with_corrected_next(schedule: &Schedule, now: i64) -> Option<Schedule> {
     let next = schedule.next?;
     if schedule.paused || matches!(schedule.timing, Timing::At { .. }) {
@@ -242,7 +254,7 @@ fn with_corrected_next(schedule: &Schedule, now: i64) -> Option<Schedule> {
     })
 }
 
-/// Has the steps done, many at the same time.
+/// Writes the updates concurrently, and sets a retry time for those that fail.
 async fn execute_updates(
     data_plane: &DataPlane,
     cached: &mut BTreeMap<String, CachedSchedule>,
@@ -268,7 +280,7 @@ async fn execute_updates(
                 tracing::debug!(schedule = name, "sent a scheduled message");
                 continue;
             }
-            // Somebody else was quicker; what he wrote is read next.
+            // After a conflict, the next refresh of the cache reads the new version.
             Ok(_) | Err(CommandError::Refused(QueueError::Conflict(_))) => continue,
             Err(error) => error,
         };
@@ -285,7 +297,7 @@ async fn execute_updates(
     }
 }
 
-/// Writes a step to the document of this version. `None` deletes the schedule.
+/// Writes an update, provided that the document still has `version`. `None` deletes the schedule.
 async fn write_update(
     data_plane: &DataPlane,
     name: &str,
@@ -327,7 +339,7 @@ async fn write_update(
     data_plane.execute(replace).await.map(drop)
 }
 
-/// Sends the message of a schedule now, and leaves its times as they are.
+/// Sends the message of a schedule now and records the run, without changing the next run time.
 pub(crate) async fn send_now(
     data_plane: &DataPlane,
     name: &str,
@@ -386,7 +398,8 @@ mod tests {
             .expect("a schedule")
     }
 
-    /// How many messages come of it until `to`, with a look each second; and what is left.
+    /// Checks the schedule every second from `from` to `to`. Returns the number of messages sent and the final
+    /// schedule.
     fn simulate(mut schedule: Schedule, from: i64, to: i64) -> (u32, Schedule) {
         let mut sent = 0;
         for now in from..=to {
@@ -422,7 +435,7 @@ mod tests {
         assert_eq!((sent, schedule.next), (1, Some(61 * MINUTE)));
         assert_eq!(schedule.last.map(|last| last.missed), Some(59));
 
-        // That of half a minute ago is not missed.
+        // The run that was due 30 s ago does not count as missed, so it sends a message.
         let (sent, schedule) = simulate(every_minute(MissedRunPolicy::Skip, 0), restart, restart);
         assert_eq!((sent, schedule.next), (1, Some(61 * MINUTE)));
     }

@@ -1,3 +1,5 @@
+//! Parses cron expressions and one-time timestamps, and computes a schedule's next run time.
+
 use std::str::FromStr as _;
 
 use croner::{
@@ -14,40 +16,40 @@ use serde::{Deserialize, Serialize};
 
 use super::cron_syntax;
 
-/// When a schedule is due.
+/// When a schedule runs. The field names are a stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Timing {
-    /// Again and again.
+    /// Repeatedly, according to a cron expression.
     Cron {
-        /// Five fields, or a nickname such as `@daily`.
+        /// The expression: five fields, or a shorthand such as `@daily`.
         cron: String,
-        /// The time zone in which they are read, by its IANA name.
+        /// The IANA name of the time zone in which the expression is evaluated.
         zone: String,
     },
-    /// At one moment, in seconds since 1970.
+    /// Once.
     At {
-        /// That moment.
+        /// The time of the run, in seconds since 1970.
         at: i64,
     },
 }
 
-/// Why something is no time.
+/// Why a cron expression, time zone or timestamp is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimingError {
-    /// It can't be read.
+    /// The cron expression cannot be parsed. The fields are the expression and the reason.
     #[error("invalid cron expression {0:?}: {1}")]
     Cron(String, String),
-    /// It exceeds the length limit.
+    /// The cron expression exceeds the length limit.
     #[error("the cron expression has {0} characters; the limit is {CRON_BYTES_MAX}")]
     TooLong(usize),
-    /// Its day never comes.
+    /// The cron expression matches no date, such as February 30.
     #[error("the cron expression {0:?} never matches")]
     NeverMatches(String),
-    /// Nobody knows it.
+    /// The time zone is unknown.
     #[error("unknown time zone {0:?}; expected a name such as Europe/Berlin or UTC")]
     Zone(String),
-    /// It can't be read.
+    /// The timestamp cannot be parsed.
     #[error(
         "invalid time {0:?}; expected a value such as 2027-01-04T09:00:00Z, or 2027-01-04T09:00 with a time zone"
     )]
@@ -58,11 +60,7 @@ pub enum TimingError {
 pub(super) const CRON_BYTES_MAX: usize = 200;
 
 impl Timing {
-    /// A cron expression, read in `zone` unless it starts with `CRON_TZ=`.
-    ///
-    /// # Errors
-    ///
-    /// [`BadTiming`]
+    /// Parses a cron expression. It is evaluated in `zone`, unless it starts with `CRON_TZ=` or `TZ=`.
     pub fn cron(cron: &str, zone: &str) -> Result<Self, TimingError> {
         let (explicit_zone, cron) = cron_syntax::split_zone(cron);
         let zone = find_zone(explicit_zone.unwrap_or(zone))?;
@@ -71,7 +69,7 @@ impl Timing {
         if cron.len() > CRON_BYTES_MAX {
             return Err(TimingError::TooLong(cron.len()));
         }
-        // An expression that is valid as written is never rewritten, so it keeps its times.
+        // Only an expression that the parser rejects is rewritten, so rewriting cannot change the times of a valid one.
         let cron = match parse(&cron) {
             Ok(_) => cron,
             Err(_) => normalize(cron)?,
@@ -84,25 +82,17 @@ impl Timing {
         Ok(timing)
     }
 
-    /// One moment, as RFC 3339 writes it.
-    ///
-    /// # Errors
-    ///
-    /// [`BadTiming::At`]
+    /// Parses an RFC 3339 timestamp for a one-time schedule.
     pub fn at(text: &str) -> Result<Self, TimingError> {
         let at = Timestamp::from_str(text.trim()).map_err(|_| TimingError::At(text.to_owned()))?;
         Ok(Self::At { at: at.as_second() })
     }
 
-    /// A date and time without an offset, read in `zone`. A time that occurs twice means the first occurrence, and
+    /// Parses a date and time without an offset, in `zone`. A time that occurs twice means the first occurrence, and
     /// one that a clock change skips is moved forward by the length of the gap.
-    ///
-    /// # Errors
-    ///
-    /// [`BadTiming`]
     pub fn at_local(text: &str, zone: &str) -> Result<Self, TimingError> {
         let zone = find_zone(zone)?;
-        // The parser would ignore a zone in brackets.
+        // Reject a zone in brackets, which the parser would silently ignore.
         let local = DateTime::from_str(text.trim())
             .ok()
             .filter(|_| !text.contains('['));
@@ -129,14 +119,10 @@ impl Timing {
         Some(time.display_with_offset(zone.to_offset(time)).to_string())
     }
 
-    /// The first time after `now`; `None` if there is none any more.
+    /// Returns the first run time after `now`, or `None` if a one-time schedule has passed.
     ///
-    /// A fixed time that a change of the clock leaves out comes at the first moment after the gap, and one that comes twice
-    /// counts the first time. Expressions with `*` or `/` in minute or hour go by elapsed time.
-    ///
-    /// # Errors
-    ///
-    /// [`BadTiming`]
+    /// A fixed time that a clock change skips runs right after the gap, and one that occurs twice runs at its first
+    /// occurrence. Expressions with `*` or `/` in the minute or hour field follow elapsed time instead.
     pub fn next_after(&self, now: i64) -> Result<Option<i64>, TimingError> {
         let (cron, zone) = match self {
             Self::At { at } => return Ok(Some(*at).filter(|at| *at > now)),
@@ -178,7 +164,8 @@ fn parse(cron: &str) -> Result<Cron, TimingError> {
 }
 
 fn find_zone(name: &str) -> Result<TimeZone, TimingError> {
-    // The system's own data are newer, but may lack old names.
+    // Prefer the system's time zone database, which is usually newer. It may lack old names, so fall back to the
+    // bundled one.
     let zone = TimeZone::get(name.trim());
     let zone = zone.or_else(|_| TimeZoneDatabase::bundled().get(name.trim()));
     zone.map_err(|_| TimingError::Zone(name.to_owned()))
@@ -194,7 +181,7 @@ mod tests {
             .as_second()
     }
 
-    /// The times between two moments, as UTC.
+    /// Returns the run times after `from` and up to `to`, in UTC.
     fn times(cron: &str, zone: &str, from: &str, to: &str) -> Vec<String> {
         let timing = Timing::cron(cron, zone).expect("a valid expression");
         let (mut now, end) = (unix_time(from), unix_time(to));
@@ -215,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_time_skipped_by_daylight_saving_runs_right_after_the_gap() {
-        // Berlin, 2027-03-28: 02:00 becomes 03:00, which is 01:00 UTC.
+        // In Berlin on 2027-03-28, the clocks jump from 02:00 to 03:00, which is 01:00 UTC.
         let found = times(
             "30 2 * * *",
             "Europe/Berlin",
@@ -227,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_time_repeated_by_daylight_saving_runs_once() {
-        // Berlin, 2027-10-31: 03:00 becomes 02:00 again.
+        // In Berlin on 2027-10-31, the clocks go back from 03:00 to 02:00.
         let found = times(
             "30 2 * * *",
             "Europe/Berlin",
@@ -250,7 +237,7 @@ mod tests {
                 "2027-10-30T22:00:00Z",
                 "2027-10-31T06:00:00Z",
             ),
-            // Half an hour of difference between summer and winter.
+            // This zone shifts by only half an hour.
             (
                 "Australia/Lord_Howe",
                 "2027-04-03T10:00:00Z",
@@ -262,7 +249,8 @@ mod tests {
         }
     }
 
-    /// Zones with odd rules: summer time during Ramadan, of half an hour, at midnight, a day that was left out.
+    /// These zones have unusual rules: a change during Ramadan, a shift of half an hour, a change at midnight, and a
+    /// skipped day.
     #[test]
     fn every_minute_runs_once_across_unusual_clock_changes() {
         for (zone, day) in [

@@ -28,7 +28,8 @@ pub(crate) async fn finish_url_change(
 }
 
 async fn try_url_change(data_plane: &DataPlane, name: &str) -> Result<(), CommandError> {
-    // Both come from one state, so the queue's version keeps this from undoing a later change.
+    // The schedule and the queue are read from the same state, so the check of the queue's version keeps this from
+    // undoing a later change.
     let found = data_plane.with_machine(|machine| {
         let document = machine.document(DocumentKind::Schedule, name)?;
         let mut schedule = Schedule::read(&document.value)?;
@@ -53,7 +54,7 @@ async fn try_url_change(data_plane: &DataPlane, name: &str) -> Result<(), Comman
         {
             consumer.url = url;
             consumer.stopped = None;
-            // This also gives the queue a new version when the URL is the same.
+            // The random value also gives the queue a new version when the URL is the same.
             consumer.version = rand::random();
             let set = SetQueue {
                 tube,

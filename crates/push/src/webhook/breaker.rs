@@ -1,5 +1,16 @@
-//! The circuit breaker of one webhook consumer on one node. It decides when to send, and whether a failure is
-//! the message's or the receiver's (docs/adr/0017).
+//! The circuit breaker of one webhook consumer on one node. It decides when to send, and whether a failure uses up one
+//! of the message's retries (ADR 0017).
+//!
+//! A receiver's outage should cost its messages no retries, but a message that the receiver cannot process must run out
+//! of them. The breaker tells the two apart by whether other messages succeed:
+//!
+//! - It opens when [`OPEN_AFTER_FAILURES`] different messages fail in a row, and closes on any success.
+//! - While it is open, it alternates between pauses and *rounds* of *trial* deliveries. A round normally has one
+//!   message. A periodic *sweep* is a round with many untried messages, so that bad messages cannot block good ones.
+//! - A failure that looks like an outage is not counted during the consumer's grace period, unless successes of other
+//!   messages have repeatedly *separated* the failures of that message.
+//!
+//! The state is not replicated, so a node that cannot reach the receiver does not stop the others.
 
 #[cfg(test)]
 mod tests;
@@ -16,20 +27,21 @@ use trellis_types::JobId;
 const OPEN_AFTER_FAILURES: usize = 5;
 /// The first pause after the breaker opens. It doubles with each round of trials.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
-/// The longest pause, and the longest delay of a message whose failure does not count.
+/// The longest pause, and the longest backoff of a message whose failure does not count. `Retry-After` can exceed it.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The delay before the first sweep and between sweeps. A sweep gives every untried message a trial.
+/// The minimum time between sweeps. A sweep is a round of trials with many untried messages.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
-/// A receiver that reports itself unavailable for this many different messages is taken to be down for all.
+/// The size of a sweep if the receiver reports itself unavailable or overloaded. If that many different messages fail,
+/// it is assumed to be down for all.
 const UNAVAILABLE_TRIALS_MAX: usize = 200;
 /// The maximum number of previously failed messages in one round of trials.
 const REPEATED_TRIALS_MAX: usize = 10;
-/// A message is at fault once successes of other messages have separated its failures this many times. A
-/// single separation could mean two outages.
+/// A message is blamed for its failures once other messages have succeeded between them this many times. A single such
+/// separation could just mean two outages.
 const SEPARATIONS_FOR_BLAME: u32 = 2;
-/// The maximum number of failed messages in the history.
+/// The maximum number of messages whose failures are tracked.
 const TRACKED_MESSAGES_MAX: usize = 1_000;
-/// After this long without a failure, the next one starts a new outage.
+/// After this long without a failure, the next one normally starts a new outage, with a new grace period.
 const OUTAGE_GAP: Duration = Duration::from_secs(300);
 
 /// What a failed delivery says about the receiver.
@@ -37,13 +49,13 @@ const OUTAGE_GAP: Duration = Duration::from_secs(300);
 pub(crate) enum FailureKind {
     /// The connection could not be established, so the message is not the cause.
     Unreachable,
-    /// 429. The receiver is overloaded, so the message is not the cause.
+    /// The response was 429. The receiver is overloaded, so the message is not the cause.
     Throttled,
-    /// 502, 503, 504 or a broken connection.
+    /// The response was 502, 503 or 504, or the connection broke.
     Unavailable,
-    /// Another 5xx, or a timeout.
+    /// The response was another 5xx, or the request timed out.
     ServerError,
-    /// Any other status: the receiver works.
+    /// The response had any other error status, which shows that the receiver works.
     Declined,
 }
 
@@ -53,11 +65,11 @@ pub(crate) struct Failure {
     pub(crate) job: JobId,
     /// When the request was sent.
     pub(crate) sent_at: Instant,
-    /// Whether an earlier failure has been counted against it.
+    /// Whether an earlier failure has been counted against the message.
     pub(crate) is_retry: bool,
     pub(crate) kind: FailureKind,
     pub(crate) retry_after: Option<Duration>,
-    /// The queue's count of finished messages, which shows the successes of other nodes.
+    /// The queue's count of finished messages. A change shows that deliveries from other nodes succeed.
     pub(crate) done: u64,
 }
 
@@ -75,7 +87,8 @@ pub(crate) enum Permission {
 
 #[derive(Debug, Default)]
 pub(crate) struct CircuitBreaker {
-    /// When the newest successful request was sent. One that was in flight when an outage began proves nothing.
+    /// When the newest successful request was sent. The send time is used because a request that was already in flight
+    /// when an outage began does not show that the receiver still works.
     newest_success: Option<Instant>,
     /// The time of the latest failure, and the number of successful requests that were sent after it.
     last_failure: Option<(Instant, u64)>,
@@ -84,7 +97,7 @@ pub(crate) struct CircuitBreaker {
     failed_messages: BTreeMap<JobId, MessageFailures>,
     outage: Option<Outage>,
     last_kind: Option<FailureKind>,
-    /// The length and end of the current pause, while the breaker is open.
+    /// While the breaker is open, the length and the end of the current pause.
     open: Option<(Duration, Instant)>,
     /// The time of the next sweep. It is kept when the breaker closes briefly; otherwise occasional successes
     /// would postpone the sweep forever.
@@ -93,9 +106,11 @@ pub(crate) struct CircuitBreaker {
     retry_at: Option<Instant>,
 }
 
+/// The failures of one message on this node.
 #[derive(Debug)]
 struct MessageFailures {
     failures: u32,
+    /// How often another message has succeeded between two failures of this one.
     separations: u32,
     /// The time of the last failure.
     last_failure: Instant,
@@ -105,11 +120,13 @@ struct MessageFailures {
     throttled_since: Option<Instant>,
 }
 
+/// A period in which deliveries have failed without a success in between.
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     since: Instant,
     /// The time of the latest failure plus its `Retry-After`.
     active_until: Instant,
+    /// The queue's count of finished messages. If it changes, another node has succeeded, and a new outage begins.
     done: u64,
 }
 
@@ -127,8 +144,9 @@ impl CircuitBreaker {
         }
     }
 
-    /// How many messages may be sent at once. Batches need a first success. After a failure they grow with the
-    /// successes, so that an overloaded receiver does not get a full batch whenever one request succeeds.
+    /// Returns how many messages may be sent as one batch. Batching starts after the first success. After a failure,
+    /// the size grows with the number of later successes, so that an overloaded receiver does not get a full batch
+    /// whenever one request succeeds.
     pub(crate) fn batch_max(&self) -> u64 {
         if self.newest_success.is_none() || self.open.is_some() {
             return 1;
@@ -137,7 +155,8 @@ impl CircuitBreaker {
             .map_or(u64::MAX, |(_, successes)| successes.max(1))
     }
 
-    /// Starts the next pause. It does not wait for the trial's result, because the receiver may hang.
+    /// Records that a round of trials begins, and starts the next pause. The pause does not wait for the results,
+    /// because the receiver may hang.
     pub(crate) fn start_round(&mut self, now: Instant) {
         if matches!(self.permission(now), Permission::Trials(2..)) {
             self.sweep_at = Some(now + SWEEP_INTERVAL);
@@ -158,8 +177,8 @@ impl CircuitBreaker {
         self.open.map(|(_, until)| until)
     }
 
-    /// Chooses up to `most` messages for a round of trials, in order. The candidates come in queue order, each with
-    /// its attempts, which may have been in another queue.
+    /// Chooses up to `limit` messages for a round of trials, untried ones first. `candidates` lists the messages in
+    /// queue order, each with its number of attempts, some of which may have been in another queue.
     pub(crate) fn choose_trials(
         &self,
         candidates: Vec<(JobId, u32)>,
@@ -181,7 +200,8 @@ impl CircuitBreaker {
             0 => untried.next_back(),
             _ => untried.next(),
         });
-        // Rotate through these, because a good message that failed during an outage may be behind bad ones.
+        // Retry the least recently tried messages first, because a good message that failed during an outage may be
+        // queued after bad ones.
         tried.sort_by_key(|(job, attempts)| (last_tried(job), *attempts, *job));
         tried.dedup();
         tried.truncate(REPEATED_TRIALS_MAX);
@@ -201,7 +221,8 @@ impl CircuitBreaker {
         self.retry_at = None;
     }
 
-    /// Records a failure. Returns the delay of the message if the failure costs it no retry.
+    /// Records a failure. Returns `None` if it counts against the message's retries, and otherwise the delay after
+    /// which the message is sent again.
     pub(crate) fn record_failure(
         &mut self,
         failure: Failure,
@@ -235,7 +256,8 @@ impl CircuitBreaker {
         if kind == FailureKind::ServerError && !was_open {
             return None;
         }
-        // Once failures count, the queue's own backoff can make the gaps arbitrarily long.
+        // An outage continues if the gap is short. After the grace period it also continues for any retry, because the
+        // queue's own backoff can then make the gaps arbitrarily long.
         let continues = |outage: &Outage| {
             now < outage.active_until + OUTAGE_GAP
                 || (is_retry && outage.since + grace <= outage.active_until)
@@ -253,7 +275,7 @@ impl CircuitBreaker {
         (now < since + grace).then_some(backoff.max(retry_after))
     }
 
-    /// Opens the breaker for at least this long.
+    /// Opens the breaker if it is closed, and extends the pause to last `at_least` from `now`.
     pub(crate) fn open(&mut self, at_least: Duration, now: Instant) {
         if self.open.is_none() && self.sweep_at.is_none_or(|at| at + 2 * PAUSE_MAX < now) {
             self.sweep_at = Some(now + SWEEP_INTERVAL);
@@ -264,13 +286,14 @@ impl CircuitBreaker {
         self.failing.clear();
     }
 
-    /// Whether a message has failed on this node before.
+    /// Whether a failure of this message is being tracked on this node.
     pub(crate) fn has_failed(&self, job: JobId) -> bool {
         self.failed_messages.contains_key(&job)
     }
 
-    /// Adds a failure to the history. Returns how often the message has failed on this node, and whether it
-    /// keeps failing while others succeed. With 429, that takes the whole grace period.
+    /// Records a failure of one message. Returns how often it has failed on this node, and whether it is to blame
+    /// because it keeps failing while others succeed. For 429 responses, that must have gone on for the whole grace
+    /// period.
     fn track_failure(
         &mut self,
         job: JobId,
@@ -281,7 +304,8 @@ impl CircuitBreaker {
         if self.failed_messages.len() >= TRACKED_MESSAGES_MAX
             && !self.failed_messages.contains_key(&job)
         {
-            // Evicting recent entries would let a long cycle of failing messages escape for ever.
+            // Only old entries are evicted. Otherwise a long cycle of failing messages would evict each other, and none
+            // would ever be blamed.
             self.failed_messages
                 .retain(|_, tracked| now < tracked.last_failure + OUTAGE_GAP);
             if self.failed_messages.len() >= TRACKED_MESSAGES_MAX {

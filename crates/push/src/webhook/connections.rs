@@ -14,8 +14,8 @@ use trellis_tls::ClientConfig;
 
 use super::url_policy::{Lookup, PolicyResolver, UrlPolicy};
 
-/// Connect timeouts, which are fixed per client. A delivery uses the longest that is shorter than its own timeout,
-/// so that an unreachable receiver is not taken for a slow one.
+/// The available connect timeouts, each of which needs its own HTTP client. A delivery uses the longest that is shorter
+/// than its own timeout, so that an unreachable receiver is not mistaken for a slow one.
 const CONNECT_TIMEOUTS_MS: [u64; 4] = [10_000, 4_500, 1_900, 900];
 /// How long an idle connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -25,18 +25,19 @@ const SMALL_POOL_SIZE: usize = 10;
 const LARGE_POOL_SIZE: usize = 256;
 /// The maximum number of receivers that use a large pool.
 const LARGE_POOLS_MAX: usize = 4;
-/// When an unused large pool is certain to be empty. The client checks for idle connections once per [`IDLE_TIMEOUT`].
+/// After this time, an unused large pool is certain to be empty. The HTTP client checks for idle connections only once
+/// per [`IDLE_TIMEOUT`].
 const LARGE_POOL_EXPIRY: Duration = IDLE_TIMEOUT.saturating_mul(2);
 
 /// The HTTP clients of a node.
 pub(super) struct Connections {
     secure: Vec<Clients>,
-    /// Used for `http` URLs, which may only point to networks in `push_allow`.
+    /// The clients for `http` URLs, which may only point to networks in `push_allow`.
     plain: Vec<Clients>,
     usage: Mutex<PoolUsage>,
 }
 
-/// The clients with one connect timeout.
+/// The two HTTP clients, with a small and a large pool, that have one connect timeout.
 struct Clients {
     connect_timeout: Duration,
     small: Client,
@@ -108,7 +109,7 @@ impl Connections {
         client.execute(request).await
     }
 
-    /// How many connections for such requests can be kept.
+    /// Returns how many idle connections can be kept for requests with this URL and timeout.
     pub(super) fn pool_size(&self, url: &Url, timeout: Duration) -> usize {
         let (_, receiver) = self.select(url, timeout);
         match self
@@ -137,10 +138,11 @@ impl Connections {
     }
 }
 
-/// The host and port of a URL, and the connect timeout, because each timeout has its own pools.
+/// Identifies a receiver's pools: the host and port of its URL, and the connect timeout, because each timeout has its
+/// own pools.
 type PoolKey = (String, Duration);
 
-/// Decides which pool a request uses.
+/// Counts the requests in flight to each receiver, to decide which pool a request uses.
 #[derive(Default)]
 struct PoolUsage {
     in_flight: HashMap<PoolKey, usize>,

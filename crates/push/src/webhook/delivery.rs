@@ -27,9 +27,10 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// The number of bytes kept from a response body. It exceeds the length of an error, so that a secret is still
 /// whole when it is redacted.
 const RESPONSE_BYTES_KEPT: usize = 9 * 1024;
-/// How long the body of a successful response is read, so that the connection can be reused. It might never end.
+/// How long the body of a successful response is read, so that the connection can be reused. The limit is needed
+/// because the body might never end.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long the body of any other response is read for the error message. The status counts without it.
+/// How long the body of an unsuccessful response is read for the error message. After that, the status alone is used.
 const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The upper limit for `Retry-After`, in seconds.
 const RETRY_AFTER_SECONDS_MAX: u64 = 12 * 3_600;
@@ -57,7 +58,7 @@ pub(crate) struct WebhookRequest<'a> {
     pub(crate) attempt: u32,
     pub(crate) queue: &'a TubeName,
     pub(crate) body: Bytes,
-    /// A valid `traceparent`.
+    /// The value of the `traceparent` header, which has already been validated.
     pub(crate) trace: Option<String>,
     pub(crate) config: &'a WebhookConfig,
     /// The current Unix time in seconds.
@@ -118,13 +119,13 @@ impl WebhookClient {
         }
     }
 
-    /// Makes one delivery attempt.
+    /// Makes one delivery attempt. Returns its outcome and the HTTP status, if there was a response.
     pub(crate) async fn send(&self, webhook: WebhookRequest<'_>) -> (DeliveryOutcome, Option<u16>) {
         let mut status = None;
         (self.exchange(webhook, &mut status).await, status)
     }
 
-    /// Sets `received` to the status of the response, if there is one.
+    /// Sends the request and classifies the result. It sets `received` to the status of the response, if there is one.
     async fn exchange(
         &self,
         webhook: WebhookRequest<'_>,
@@ -132,7 +133,7 @@ impl WebhookClient {
     ) -> DeliveryOutcome {
         let config = webhook.config;
         let (url, timeout) = (&config.endpoint.url, config.request_timeout());
-        // A literal address never reaches the resolver.
+        // Check the URL here, because an IP literal bypasses the resolver that enforces the policy for host names.
         if let Err(refused) = self.policy.check(url.as_str()) {
             return DeliveryOutcome::Refused(refused.to_string());
         }
@@ -186,7 +187,7 @@ impl WebhookClient {
                     true => DRAIN_TIMEOUT,
                     false => ERROR_BODY_TIMEOUT,
                 };
-                // A partial body is dropped, because a partial secret would not be redacted.
+                // A body that times out is discarded, because a truncated secret in it would not be redacted.
                 let body = tokio::time::timeout(limit, read_body_prefix(response)).await;
                 let body = body
                     .ok()

@@ -34,7 +34,8 @@ pub(crate) struct Shared {
     pub(crate) metrics: PushMetrics,
     /// All tasks that pull or deliver messages.
     pub(crate) tasks: TaskTracker,
-    /// Idle sessions. All queues share one pool, because sessions count against the limit on HTTP requests.
+    /// Sessions that can be reused for a pull. All queues share one pool, because these sessions count toward the same
+    /// limit as those of HTTP requests.
     idle_sessions: Mutex<Vec<Worker>>,
 }
 
@@ -45,7 +46,7 @@ impl Shared {
         idle.or_else(|| self.data_plane.worker().ok())
     }
 
-    /// Keeps a session that holds no messages.
+    /// Keeps a session for reuse. It must hold no messages.
     pub(crate) fn reuse_session(&self, session: Worker) {
         let mut idle = self.idle_sessions.lock();
         if idle.len() < IDLE_SESSIONS_MAX {
@@ -77,9 +78,10 @@ pub(crate) struct Dispatcher {
 
 struct WorkerHandle {
     queue_worker: Arc<QueueWorker>,
-    /// The settings that `config` was parsed from. Their text is shared with the state machine.
+    /// The settings from which `config` was parsed. Their annotations share their memory with the state machine's.
     settings: QueueConfig,
-    /// Shared with the worker, because the memory limit allows for only one parsed copy.
+    /// Sends the parsed configuration to the worker, or `None` to stop it. It is shared rather than cloned, because the
+    /// memory limit allows for only one parsed copy.
     config: watch::Sender<Option<Arc<WebhookConfig>>>,
 }
 
@@ -122,8 +124,8 @@ impl Dispatcher {
         self.shared.tasks.wait().await;
     }
 
-    /// Returns the settings of every queue that may have an active webhook, or `None` if the versions that they
-    /// depend on still equal `seen`.
+    /// Returns the settings of every queue that may have an active webhook, or `None` if their versions and the pause
+    /// switch are unchanged since the last call.
     fn changed_queues(
         &self,
         last_versions: &mut Vec<u64>,
@@ -146,7 +148,8 @@ impl Dispatcher {
         Some(found??.into_iter().collect())
     }
 
-    /// Parses only the settings that have changed, one at a time. All of them together can take 60 MB.
+    /// Starts, reconfigures and stops workers to match `queues`. Only changed settings are parsed, one at a time,
+    /// because all of them together can take 60 MB.
     fn reconcile(&self, mut queues: BTreeMap<TubeName, QueueConfig>) {
         let mut workers = self.workers.lock();
         workers.retain(|name, handle| {

@@ -6,7 +6,7 @@ use super::headers::Headers;
 
 /// Shorter header values are unlikely to be secrets, and replacing them would garble the text.
 const SECRET_BYTES_MIN: usize = 8;
-/// Far more than is stored of a response.
+/// The limit on a response's text during redaction. It is far more than is stored as an error.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
 
 /// The scheme, host and port of a URL, or nothing if it is invalid.
@@ -27,7 +27,8 @@ pub fn url_without_credentials(url: &str) -> String {
     format!("{scheme}//{}", &rest[host..])
 }
 
-/// Removes the parts of the request that error pages commonly repeat.
+/// Converts a response body to text, and redacts the parts of the request that error pages commonly repeat: the path,
+/// the query and the values of custom headers.
 pub(super) fn response_text(body: &[u8], url: &Url, headers: &Headers) -> String {
     let values = headers.iter().map(|(_, value)| value);
     let values = values.chain(url.query().unwrap_or_default().split('&'));
@@ -46,7 +47,7 @@ pub(super) fn response_text(body: &[u8], url: &Url, headers: &Headers) -> String
     })
 }
 
-/// Reduces a delivery error to its HTTP status, if it has one, because the rest comes from the receiver.
+/// Reduces a delivery error to its HTTP status, if it has one. The rest is text from the receiver, which is not logged.
 pub(super) fn for_log(error: &str) -> &str {
     match error.split_once(':') {
         Some((status, _)) if status.starts_with("HTTP ") => status,

@@ -1,5 +1,4 @@
-//! Signs webhooks according to the Standard Webhooks specification, so that receivers can verify their
-//! origin.
+//! Signs webhooks according to the Standard Webhooks specification, so that receivers can verify the sender.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
@@ -17,7 +16,7 @@ pub struct Secret {
     /// The Unix time in seconds at which a rotated secret expires. `None` until a newer secret replaces it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     until: Option<u64>,
-    /// The idempotent request that generated it, so that a retry returns it again.
+    /// The idempotent request that generated the secret, so that a retry of it returns the same secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     request: Option<GeneratedBy>,
 }
@@ -25,7 +24,7 @@ pub struct Secret {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct GeneratedBy {
     hash: [u64; 2],
-    /// Seconds since 1970.
+    /// When the request was made, in seconds since 1970.
     at: i64,
 }
 
@@ -38,7 +37,7 @@ impl Secret {
         }
     }
 
-    /// The stored secret that an earlier attempt of the same request generated.
+    /// Finds the secret in `stored` that an earlier attempt of the same idempotent request generated.
     pub fn find_original<'a>(&self, stored: &'a [Self]) -> Option<&'a Self> {
         let retry = self.request?;
         stored.iter().find(|secret| {

@@ -26,7 +26,7 @@ struct Limit {
 }
 
 impl Throttle {
-    /// How many more deliveries may start.
+    /// Returns how many more deliveries may start.
     pub(crate) fn available(&self) -> u64 {
         let limit = self.limit.as_ref();
         limit.map_or(u64::MAX, |current| {
@@ -42,10 +42,11 @@ impl Throttle {
         self.in_flight -= 1;
     }
 
-    /// The receiver responded with 429 to a request that was sent at `sent`.
+    /// Halves the limit because the receiver responded with 429 to a request that was sent at `sent`.
     pub(crate) fn record_refusal(&mut self, sent: Instant, now: Instant) {
         let limit = self.limit.as_ref();
-        // The current limit did not apply to an earlier request.
+        // Ignore a request that was sent before the limit was last lowered, because the current limit did not apply to
+        // it.
         if limit.is_none_or(|current| sent > current.lowered_at) {
             let used = limit.map_or(self.in_flight, |current| {
                 current.requests.min(self.in_flight)
@@ -59,7 +60,8 @@ impl Throttle {
         }
     }
 
-    /// The receiver reported itself unavailable. That is overload only if it has other requests, and accepts some.
+    /// Records that the receiver reported itself unavailable. This is treated as overload only if other requests are in
+    /// flight and, once there is a limit, a request has succeeded since it was last lowered.
     pub(crate) fn record_unavailable(&mut self, sent: Instant, now: Instant) {
         if self.in_flight > 1
             && self

@@ -1,3 +1,11 @@
+//! Applies batches exactly once, and routes each command to its implementation.
+//!
+//! A node resends all unapplied batches after a failure, so the log may contain a batch twice. The state machine stores
+//! the last sequence number of each open incarnation, and applies only the next one (design 5.5).
+//!
+//! A connection's commands are pipelined, and must take effect in order. While a session is blocked, its commands are
+//! therefore *skipped*, and the node resubmits them later (design 5.7).
+
 use std::collections::BTreeSet;
 
 use trellis_types::{
@@ -12,10 +20,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Carries out a batch exactly once: what was carried out before is skipped, what would leave
-    /// a hole or comes from an origin that is not open is refused whole.
-    ///
-    /// Source: design 5.5.
+    /// Applies the batch if it is the next one of an open incarnation. Otherwise reports it as a duplicate, a gap or
+    /// not open, and executes none of its commands.
     pub(super) fn apply_batch(&mut self, batch: &Batch, out: &mut Outcome) {
         let (incarnation, seq) = (batch.incarnation, batch.seq);
         let Some(state) = self.incarnations.get(&incarnation) else {
@@ -48,7 +54,7 @@ impl Machine {
             state.last_seq = seq;
         }
 
-        // The batch's own event stands before the deferred answers that the batch causes.
+        // Push a placeholder now, so that the batch's event precedes the deferred replies that it causes.
         let event_index = out.events.len();
         out.events.push(Event::Batch {
             incarnation,
@@ -69,19 +75,19 @@ impl Machine {
             if !is_never_skipped(command)
                 && (skipping.contains(connection) || self.is_blocked(session))
             {
-                // Once one was skipped all later ones are, even if the wait ends meanwhile:
-                // otherwise they would overtake it.
+                // Skip the rest of the session's commands in this batch, even if its reserve completes meanwhile. They
+                // would otherwise overtake this one.
                 skipping.insert(*connection);
                 statuses.push(CommandStatus::Skipped);
                 continue;
             }
             if matches!(command, Command::CloseSession { .. }) {
-                // A session's last command: nothing behind it may begin a hold that nobody ends.
+                // A later command could make a reservation for the closed session, which no client would release.
                 skipping.insert(*connection);
             }
             let status = self.apply_command(session, command, out);
             if matches!(status, CommandStatus::Reply(CommandReply::ReservedBy(_))) {
-                // The command may be submitted again, and later ones must not overtake it.
+                // The node may resubmit the claim, and later commands must not overtake it.
                 skipping.insert(*connection);
             }
             statuses.push(status);
@@ -168,7 +174,7 @@ fn managed_reply(reply: ManagedReply) -> CommandReply {
     CommandReply::Managed(Box::new(reply))
 }
 
-/// What may come at any time, also while a reserve of the session is parked.
+/// Returns whether the command is executed even while its session is blocked.
 fn is_never_skipped(command: &Command) -> bool {
     matches!(
         command,

@@ -1,18 +1,15 @@
+//! Consistency checks of the state machine.
+
 use super::{
     Machine,
     load::{LoadError, ensure},
 };
 
 impl Machine {
-    /// Verifies the machine's own invariants: its rows are a sound image, and every index, count,
-    /// due moment and the digest are what that image asks for.
+    /// Verifies that the rows are valid, and that the indexes, counts, timers and digest match them. The error
+    /// describes the first violation.
     ///
-    /// Builds a second machine, so it costs as much as loading one: for tests, and for a node that
-    /// doubts itself.
-    ///
-    /// # Errors
-    ///
-    /// Names the first that is broken.
+    /// This rebuilds a second machine from the rows, so it is as expensive as loading one. It is meant for tests.
     pub fn check(&self) -> Result<(), String> {
         let rebuilt = Self::load(self.rows()).map_err(|error| error.0)?;
         let checks = [
@@ -102,7 +99,8 @@ impl Machine {
         }
     }
 
-    /// What holds between any two entries, beyond each row being sound by itself.
+    /// Checks two conditions that hold between entries: every tube is in use, and only sessions of suspended nodes are
+    /// blocked on a tube that has a deliverable job.
     pub(super) fn check_quiescent(&self) -> Result<(), LoadError> {
         for tube in self.tubes.values() {
             ensure(tube.is_in_use(), || {

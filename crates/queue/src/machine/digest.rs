@@ -1,8 +1,11 @@
-//! The digest: one number that is equal on two nodes exactly if (but for chance) their states are.
+//! The digest: a 64-bit hash of the replicated state, which nodes compare to detect divergence (P7).
 //!
-//! It is the wrapping sum of one fingerprint per row, kept up to date row by row, so asking costs
-//! nothing and it does not matter by which way a state was reached. The hash is our own because it
-//! must be the same on every platform and in every version.
+//! It is the wrapping sum of one fingerprint per row. `apply` updates it for the rows that it changes, so reading it is
+//! free, and it does not depend on how the state was reached.
+//!
+//! The hash function is implemented here, because it must be the same on every platform and in every release. The row
+//! kinds, tags and field order are part of the format. A field that a later feature level adds is hashed only if it is
+//! set, so older states keep their digests.
 
 use trellis_types::{GroupId, IncarnationId, SessionId, Timestamp};
 
@@ -10,26 +13,24 @@ use super::{Machine, managed};
 use crate::{JobState, Key, RoutingTable, Row, WorkerInfo};
 
 impl Machine {
-    /// Sums up the whole state but the bodies (their CRCs are in it).
-    ///
-    /// Source: promise P7.
+    /// Returns the digest of the state (P7). Job bodies are covered by their checksums.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// What the row `key` adds to the digest; nothing if there is none.
+    /// Returns the contribution of the row `key` to the digest, or 0 if there is no such row.
     pub(super) fn fingerprint(&self, key: Key) -> u64 {
         self.row(key).map_or(0, |row| fingerprint(&row))
     }
 
-    /// The digest, counted from scratch.
+    /// Computes the digest from scratch, by reading all rows.
     pub(super) fn compute_digest(&self) -> u64 {
         self.rows()
             .fold(0, |sum, row| sum.wrapping_add(fingerprint(&row)))
     }
 }
 
-/// Hashes every field of a row, in a fixed order, as 64-bit words.
+/// Hashes every field of a row in a fixed order.
 fn fingerprint(row: &Row) -> u64 {
     match row {
         Row::Meta(row) => {
@@ -100,7 +101,7 @@ fn fingerprint(row: &Row) -> u64 {
                     hash.write_session(holder);
                     hash.write_u64(deadline.0);
                     hash.write_u64(sequence);
-                    // Not there below level 2, and so not in the digest.
+                    // Feature level 1 has no start time, and its digest must not change.
                     if reserved_at != Timestamp(0) {
                         hash.write_u64(reserved_at.0);
                     }
@@ -182,7 +183,7 @@ fn routing_fingerprint(table: &RoutingTable) -> u64 {
     hash.finish()
 }
 
-/// A 64-bit hash in the manner of xxHash: one round per word, mixed at the end.
+/// A 64-bit hash in the style of xxHash: one round per word, and a final mixing step.
 pub(super) struct RowHasher(u64);
 
 const PRIME_1: u64 = 0x9E37_79B1_85EB_CA87;
@@ -191,6 +192,7 @@ const PRIME_3: u64 = 0x1656_67B1_9E37_79F9;
 const PRIME_4: u64 = 0x85EB_CA77_C2B2_AE63;
 
 impl RowHasher {
+    /// `kind` is the seed. Each kind of row uses a different one.
     pub(super) fn new(kind: u64) -> Self {
         Self(PRIME_3.wrapping_mul(kind))
     }
@@ -206,7 +208,8 @@ impl RowHasher {
             .wrapping_add(PRIME_4);
     }
 
-    /// A field that a later feature level added. At 0 it leaves the hash as older releases compute it.
+    /// Hashes a field that a later feature level added. A value of 0 is omitted, so the hash stays as older releases
+    /// compute it.
     pub(super) fn write_tagged(&mut self, tag: u64, value: u64) {
         if value != 0 {
             self.write_u64(tag);
@@ -214,7 +217,7 @@ impl RowHasher {
         }
     }
 
-    /// As [`Self::added`], for a field that may be absent.
+    /// Like [`Self::write_tagged`], but omits only `None`.
     pub(super) fn write_tagged_option(&mut self, tag: u64, value: Option<u64>) {
         if let Some(value) = value {
             self.write_u64(tag);
@@ -222,7 +225,7 @@ impl RowHasher {
         }
     }
 
-    /// Added by feature level 3.
+    /// `None` is omitted, because workers were added in feature level 3.
     pub(super) fn write_worker(&mut self, worker: Option<&WorkerInfo>) {
         if let Some(worker) = worker {
             self.write_tagged(7, worker.protocol as u64);
@@ -246,7 +249,7 @@ impl RowHasher {
         self.write_u64(session.connection.0);
     }
 
-    /// With its length before it, so that two texts in a row cannot be taken for two others.
+    /// Hashes the length first, so that the boundary between two consecutive strings is unambiguous.
     pub(super) fn write_str(&mut self, text: &str) {
         self.write_bytes(text.as_bytes());
     }

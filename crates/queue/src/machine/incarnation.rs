@@ -1,3 +1,16 @@
+//! The life cycle of incarnations (design 7).
+//!
+//! An *incarnation* is the period of a node between two restarts or fencings. It owns that node's sessions, with their
+//! reservations and blocked reserves, so the leader can deal with all clients of a failed node in one command.
+//!
+//! The leader *opens* an incarnation before it can submit batches, *suspends* it while the node is unreachable, and
+//! *resumes* or ends it afterwards. Blocked reserves of a suspended incarnation keep their position, but receive no
+//! jobs.
+//!
+//! Invariants:
+//! - A node has at most one open incarnation, and an epoch is opened at most once.
+//! - An ending incarnation loses all its blocked reserves before any of its jobs are released.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_types::{
@@ -8,29 +21,30 @@ use trellis_types::{
 use super::{Machine, managed::Failure, name_map::NameMap, session::Session};
 use crate::{Event, IncarnationRow, Key, Outcome, TubeId, managed::AttemptOutcome};
 
-/// An open origin: what its node's clients hold, wait for and refer to.
+/// The state of an open incarnation.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct IncarnationState {
-    /// The last batch that was carried out.
+    /// The sequence number of the last applied batch.
     pub(super) last_seq: u64,
-    /// Its waiters are passed over.
+    /// While this is set, its blocked reserves receive no jobs.
     pub(super) suspended: bool,
     pub(super) sessions: BTreeMap<ConnectionId, Session>,
-    /// Its waiters in line for each tube. Lines are kept per origin so that those of a suspended
-    /// one cost nothing to pass over and those of a resumed one are found at once.
+    /// The blocked sessions, by watched tube. Each incarnation has its own queues, so that skipping a suspended one is
+    /// free, and the waiters of a resumed one are found without a search.
     pub(super) wait_queues: NameMap<WaitQueue>,
-    /// Tubes that it refers to.
+    /// The tubes that its sessions use or watch.
     pub(super) references: BTreeSet<TubeId>,
 }
 
-/// Who waits, by place in line: one sequence over all tubes and origins.
+/// The blocked sessions of one tube and incarnation, by sequence number. The numbers come from one global counter, so
+/// they are comparable across queues.
 pub(super) type WaitQueue = BTreeMap<u64, ConnectionId>;
 
 impl Machine {
-    /// Opens a run of a node. Ignored unless above the highest known of that node, so that neither
-    /// a late nor a repeated proposal does harm; a higher one ends the earlier run.
+    /// Opens an incarnation, and ends the node's previous one (design 7).
     ///
-    /// Source: design 7.
+    /// It is ignored unless the epoch is higher than all that the node has opened, which makes late and repeated
+    /// proposals harmless. It is also ignored if the node is retired.
     pub(super) fn open_incarnation(&mut self, incarnation: IncarnationId, out: &mut Outcome) {
         let highest = self.highest_epochs.get(&incarnation.node).copied();
         if self.is_retired(incarnation.node)
@@ -55,23 +69,22 @@ impl Machine {
         out.events.push(Event::Opened(incarnation));
     }
 
-    /// The node is away: its waiters are passed over from now on. Does nothing to another run.
+    /// Stops assigning jobs to the incarnation's blocked reserves. Does nothing if it is not open.
     pub(super) fn suspend_incarnation(&mut self, incarnation: IncarnationId) {
         self.set_suspended(incarnation, true);
     }
 
-    /// The node is back: its waiters are offered what has become ready meanwhile.
+    /// Ends a suspension, and assigns the jobs that became ready meanwhile to the incarnation's blocked reserves.
     pub(super) fn resume_incarnation(&mut self, incarnation: IncarnationId, out: &mut Outcome) {
         if self.set_suspended(incarnation, false) && !planted(Bug::ResumeOffersNothing) {
             self.dispatch_to_incarnation(incarnation, out);
         }
     }
 
-    /// Takes back what the origin was given after that moment, in order of reservation: its node may not
-    /// have told any client of it. The attempts' numbers stay used up, so that a late word of such a
-    /// client would find nothing.
+    /// Releases the jobs that were reserved for the incarnation later than `after`, in reservation order (ADR 0008).
     ///
-    /// Source: docs/adr/0008.
+    /// Its delivery lease had expired, so no client has received those reservations. Their attempt numbers are not
+    /// reused, which keeps them valid as fencing tokens.
     pub(super) fn revoke_reservations(
         &mut self,
         incarnation: IncarnationId,
@@ -104,7 +117,7 @@ impl Machine {
         }
     }
 
-    /// Whether that was a change.
+    /// Returns whether the flag changed. A change in either direction counts as a cluster fault.
     fn set_suspended(&mut self, incarnation: IncarnationId, suspended: bool) -> bool {
         if self
             .incarnations
@@ -121,15 +134,16 @@ impl Machine {
         true
     }
 
-    /// Ends an open origin: all its waits go before any hold returns, so that none of its sessions
-    /// gets a job of another; then the holds return in order of reservation; its references go.
+    /// Ends an open incarnation (design 7).
     ///
-    /// Source: design 7; the order was checked exhaustively as a small model.
+    /// All its blocked reserves are removed first, so that its sessions cannot receive each other's jobs. Its jobs are
+    /// then released in reservation order, and its tube references are removed.
     pub(super) fn end_incarnation(&mut self, incarnation: IncarnationId, out: &mut Outcome) {
         self.end_incarnation_with_grace(incarnation, Timestamp(0), out);
     }
 
-    /// As [`Self::end_origin`], but orphans reservations until this time.
+    /// Like [`Self::end_incarnation`], but orphans the eligible reservations until the time `until` instead of
+    /// releasing them.
     pub(super) fn end_incarnation_with_grace(
         &mut self,
         incarnation: IncarnationId,
@@ -206,9 +220,7 @@ impl Machine {
         out.events.push(Event::Ended(incarnation));
     }
 
-    /// The node is out of the cluster for ever: its origin ends, its id is never accepted again.
-    ///
-    /// Source: design 12.
+    /// Permanently removes a node: ends its incarnation, and prevents its ID from opening another (design 12).
     pub(super) fn retire_node(&mut self, node: NodeId, out: &mut Outcome) {
         let Err(index) = self.meta.retired.binary_search(&node) else {
             return;

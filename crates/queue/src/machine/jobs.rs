@@ -1,11 +1,13 @@
+//! The in-memory form of jobs, which is optimized for size.
+
 use std::collections::BTreeMap;
 
 use trellis_types::{JobId, Priority, Seconds, Timestamp};
 
 use crate::{JobRow, JobState, TubeId};
 
-/// A job's header, packed: there may be hundreds of millions. Who holds it stands in
-/// `Machine::holds`.
+/// A job's metadata. It is compact, because a cluster may have hundreds of millions of jobs. The details of a
+/// reservation are in `Machine::reservations`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Job {
     pub(super) id: JobId,
@@ -25,18 +27,19 @@ pub(super) struct Job {
     pub(super) body_crc: u32,
 }
 
-/// [`JobState`] without the holder.
+/// A [`JobState`] without the details of a reservation, to keep [`Job`] small.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum PackedState {
     Ready,
     Delayed(Timestamp),
     Reserved,
-    /// With the sequence of the burial.
+    /// Holds the sequence number that orders buried jobs.
     Buried(u64),
 }
 
-/// Where a ready job stands in its tube: the smallest is served first. `order` is the id for a
-/// put, which makes this beanstalkd's (pri, id); the id keeps two of equal order apart.
+/// The sort key of a ready job in its tube. The smallest key is served first.
+///
+/// `order` normally equals the job ID, which gives beanstalkd's order by (priority, ID). The ID breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReadyKey {
     pub(super) priority: Priority,
@@ -45,7 +48,7 @@ pub(super) struct ReadyKey {
 }
 
 impl ReadyKey {
-    /// Nothing stands before it.
+    /// The smallest possible key, for use as a range bound.
     pub(super) const FIRST: Self = Self {
         priority: Priority(0),
         order: 0,
@@ -62,7 +65,8 @@ impl Job {
         }
     }
 
-    /// `unseen` of its reservations are known to no client.
+    /// Returns the job's row, without a trailer or worker. `undelivered` is the number of its reservations that no
+    /// client received.
     pub(super) fn row(&self, state: JobState, undelivered: u32) -> JobRow {
         JobRow {
             id: self.id,
@@ -118,18 +122,18 @@ impl PackedState {
     }
 }
 
-/// All jobs by id, in pages of neighbouring ids.
+/// All jobs by ID, stored in pages of consecutive IDs.
 ///
-/// Ids are given out in order, and a `BTreeMap` that only grows at its end leaves its nodes half
-/// empty: with headers in it, that would be 80 bytes lost per job. A page of neighbours is full.
+/// IDs are assigned in ascending order, and a `BTreeMap` that grows only at its end leaves its nodes half empty.
+/// Storing jobs in it directly would waste about 80 bytes per job, whereas a page fills completely.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Jobs {
-    /// Never an empty page; ascending ids within each.
+    /// Each page is non-empty and sorted by ID.
     pages: BTreeMap<u64, Vec<Job>>,
     len: u64,
 }
 
-/// Ids per page: 2 to the power of this. More would make removals dearer, less the map larger.
+/// A page covers 2^`PAGE_BITS` IDs. Larger pages make removals slower, and smaller ones make the map larger.
 const PAGE_BITS: u32 = 5;
 
 impl Jobs {
@@ -149,7 +153,7 @@ impl Jobs {
         page.get_mut(index)
     }
 
-    /// Adds a job. False, and no change, if there is one of this id.
+    /// Adds a job. Returns `false` and changes nothing if its ID is taken.
     pub(super) fn insert(&mut self, job: Job) -> bool {
         let page = self.pages.entry(page_of(job.id)).or_default();
         match page.binary_search_by_key(&job.id, |other| other.id) {
@@ -170,7 +174,7 @@ impl Jobs {
         if page.is_empty() {
             self.pages.remove(&page_of(id));
         } else if page.len() <= page.capacity() / 4 {
-            // A few old survivors must not keep whole pages alive.
+            // A few long-lived jobs must not keep the memory of a whole page allocated.
             page.shrink_to_fit();
         }
         Some(job)
@@ -185,8 +189,10 @@ fn page_of(id: JobId) -> u64 {
     id.0 >> PAGE_BITS
 }
 
-/// Where a job stands in its page. Mostly the page is full or filling up, or only its oldest are
-/// gone; then its place follows from the id, and the headers between need not be looked at.
+/// Returns a job's index in its page.
+///
+/// Usually the page has no gaps before the job, or none after it. The index then follows from the ID, which avoids a
+/// binary search.
 fn position(page: &[Job], id: JobId) -> Option<usize> {
     let is_match = |index: &usize| page.get(*index).is_some_and(|job| job.id == id);
     let slot = usize::try_from(id.0 % (1 << PAGE_BITS)).ok()?;
@@ -226,7 +232,7 @@ mod tests {
         }
     }
 
-    /// The budget is 150 bytes for a ready job: 88 here, about 48 for its place in the tube.
+    /// The budget of a ready job is 150 bytes: 88 for this struct, and about 48 for its entry in the tube's ready set.
     #[test]
     fn job_metadata_stays_small() {
         assert_eq!(size_of::<Job>(), 88);

@@ -1,3 +1,5 @@
+//! The commands `kick` and `kick-job`.
+
 use trellis_types::{JobId, TubeName};
 
 use super::{
@@ -7,11 +9,8 @@ use super::{
 use crate::{CommandReply, Outcome, TubeId};
 
 impl Machine {
-    /// Makes up to `bound` buried jobs of a tube ready, oldest burial first; only if there is none
-    /// at all, up to `bound` delayed ones, soonest first. Each is offered to waiters before the
-    /// next is kicked.
-    ///
-    /// Source: protocol 5.11.
+    /// Makes up to `bound` buried jobs of a tube ready, in the order in which they were buried. If the tube has none,
+    /// kicks delayed jobs instead, earliest first (protocol 5.11).
     pub(super) fn kick(&mut self, tube: &TubeName, bound: u32, out: &mut Outcome) -> CommandReply {
         let Some(tube) = self.tube_ids.get(tube).copied() else {
             return CommandReply::Kicked(0);
@@ -23,9 +22,10 @@ impl Machine {
         CommandReply::Kicked(self.kick_jobs(tube, bound, kick_buried, out))
     }
 
-    /// Makes up to `bound` jobs of a tube ready: of the buried ones, oldest burial first, or of the
-    /// delayed ones, soonest first. A kick of many is carried out in such portions. The first one's
-    /// answer tells how many there are in all: what is buried again meanwhile is no part of the kick.
+    /// Executes one chunk of a large kick, on either the buried or the delayed jobs.
+    ///
+    /// The reply includes the number of remaining jobs. The node takes the total from the first reply, so that it does
+    /// not kick the jobs that workers bury again between chunks.
     pub(super) fn kick_chunk(
         &mut self,
         tube: &TubeName,
@@ -40,7 +40,6 @@ impl Machine {
             };
         };
         let count = self.kick_jobs(id, bound, kick_buried, out);
-        // The tube itself may have gone with its last job.
         let remaining = self.tubes.get(id).map_or(0, |tube| match kick_buried {
             true => tube.buried.len(),
             false => tube.delayed.len(),
@@ -51,7 +50,8 @@ impl Machine {
         }
     }
 
-    /// How many were kicked.
+    /// Kicks up to `bound` jobs, and returns how many it kicked. Each job is made ready, and may go to a waiter, before
+    /// the next is kicked.
     fn kick_jobs(&mut self, tube: TubeId, bound: u32, kick_buried: bool, out: &mut Outcome) -> u32 {
         let mut kicked = 0_u32;
         while kicked < bound {
@@ -72,9 +72,7 @@ impl Machine {
         kicked
     }
 
-    /// Makes one buried or delayed job ready, of whatever tube.
-    ///
-    /// Source: protocol 5.12.
+    /// Makes one buried or delayed job ready, in any tube (protocol 5.12).
     pub(super) fn kick_job(&mut self, id: JobId, out: &mut Outcome) -> CommandReply {
         match self.jobs.get(id).map(|job| job.state) {
             Some(state @ (PackedState::Buried(_) | PackedState::Delayed(_))) => {

@@ -1,8 +1,9 @@
+//! Applies leader commands, including changes to the replicated settings.
+
 use super::Machine;
 use crate::{LeaderCommand, Outcome, Setting};
 
 impl Machine {
-    /// Carries out a word of the leader.
     pub(super) fn apply_leader_command(&mut self, command: &LeaderCommand, out: &mut Outcome) {
         match command {
             LeaderCommand::OpenIncarnation(incarnation) => self.open_incarnation(*incarnation, out),
@@ -33,12 +34,12 @@ impl Machine {
                 }
             }
             LeaderCommand::ConfirmHealth(through) => self.confirm_health(*through, out),
-            // Time has moved before any command runs.
+            // `apply` has already advanced the time and fired the timers.
             LeaderCommand::Tick => {}
         }
     }
 
-    /// Changes a setting. What exists already beyond a lowered bound stays.
+    /// Changes a setting. Lowering a limit on jobs or tubes does not remove those that already exceed it.
     fn apply_setting(&mut self, setting: Setting) {
         match setting {
             Setting::PutsRefused(refused) => self.meta.puts_refused = refused,

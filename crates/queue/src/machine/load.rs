@@ -1,4 +1,8 @@
-//! The machine as rows, and back.
+//! Converts the state machine to rows, and rebuilds it from them.
+//!
+//! A node loads rows when it restarts or installs a snapshot. They may arrive in any order, so the loader first
+//! collects them, and then builds the indexes and timers. It rejects rows that contradict each other, because `apply`
+//! relies on its invariants and cannot fail.
 
 use std::collections::BTreeSet;
 
@@ -20,13 +24,13 @@ use crate::{
     WorkerRow,
 };
 
-/// Why some rows are no image of a machine.
+/// The rows do not form a valid state. The text describes the first problem.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct LoadError(pub String);
 
 impl Machine {
-    /// The row of this key as it is now; `None` if there is none (any more).
+    /// Returns the current row with this key, or `None` if there is none.
     pub fn row(&self, key: Key) -> Option<Row> {
         match key {
             Key::Meta => Some(Row::Meta(self.meta.clone())),
@@ -54,7 +58,7 @@ impl Machine {
         }
     }
 
-    /// All rows: the whole replicated state but the bodies.
+    /// Returns all rows of the replicated state.
     pub fn rows(&self) -> impl Iterator<Item = Row> + '_ {
         let tubes = self.tubes.iter().map(|(id, tube)| Row::Tube(tube.row(id)));
         let incarnations = self
@@ -96,15 +100,15 @@ impl Machine {
         })
     }
 
-    /// Builds the machine of which `rows` are the image, in whatever order they come: same
-    /// digest, same future. No rows at all are a new machine. The row of `default` may be missing
-    /// as long as it has never changed, because only changed rows reach the disk.
+    /// Rebuilds a machine from its rows, in any order. The result has the same digest and behavior as the original.
+    ///
+    /// Without any rows, the result is a new machine. The row of the tube `default` may be missing if it has never
+    /// changed, because only changed rows are stored.
     ///
     /// # Errors
     ///
-    /// [`BadImage`] if no machine can have this image: a key twice, something that refers to
-    /// nothing, numbers beyond the counters that gave them out, a waiter beside a job that it
-    /// should have got.
+    /// Fails if `apply` could not have produced the rows. Examples are a duplicate key, a dangling reference, an ID
+    /// that its counter has not assigned, and a waiter that should have received a ready job.
     pub fn load(rows: impl IntoIterator<Item = Row>) -> Result<Self, LoadError> {
         let mut loader = Loader {
             machine: Self::empty(MetaRow::default()),
@@ -125,9 +129,9 @@ impl Machine {
     }
 }
 
-/// A machine of which not all rows have been seen.
+/// Collects rows, and then validates and indexes them.
 struct Loader {
-    /// Holds the rows; its indexes are empty until the end.
+    /// Holds the rows that were added so far. [`Self::finish`] builds its indexes and timers.
     machine: Machine,
     has_meta: bool,
     is_empty: bool,
@@ -147,7 +151,7 @@ impl Loader {
             Row::Tube(row) => self.add_tube(row)?,
             Row::Job(row) => self.add_job(&row)?,
             Row::Incarnation(row) => self.add_incarnation(&row)?,
-            // Twice the same session is found when they are put in line.
+            // `index_blocked_reserves` detects duplicates later.
             Row::BlockedReserve(row) => {
                 self.blocked_reserves.push(row);
                 true
@@ -251,7 +255,7 @@ impl Loader {
 
     fn check_meta(&self) -> Result<(), LoadError> {
         let meta = &self.machine.meta;
-        // Half of the range is far beyond what can ever be counted.
+        // No real counter can reach half of the range.
         let valid_range = 1..=u64::MAX / 2;
         ensure(
             (1..=u64::from(limits::GROUPS_MAX) << limits::JOB_SEQUENCE_BITS)

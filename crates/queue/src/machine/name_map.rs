@@ -1,21 +1,22 @@
+//! A map keyed by tube name.
+
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use trellis_types::TubeName;
 
 use super::digest::RowHasher;
 
-/// A map by tube name that is fast with many names.
+/// A deterministic map by tube name that stays fast with many names.
 ///
-/// Its order is that of a hash, and of the names where two hashes are equal. On the way down a plain
-/// `BTreeMap` of 30,000 names compares some twenty of them, each somewhere else in memory; here these
-/// are numbers in the nodes themselves, and only the name that is found is looked at. Names that were
-/// chosen to have the same hash make it a plain map again.
+/// Entries are sorted by the hash of the name, and then by the name. A lookup among 30,000 plain string keys compares
+/// about 20 strings, each a likely cache miss. Here it compares hashes that are stored in the tree's nodes, and reads
+/// only the name that matches. Names with deliberately colliding hashes degrade it to a plain `BTreeMap`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct NameMap<V>(BTreeMap<(u64, TubeName), V>);
 
 impl<V> NameMap<V> {
     pub(super) fn get(&self, name: &TubeName) -> Option<&V> {
-        // Each put asks who waits for its tube; mostly nobody waits for any.
+        // Avoid hashing the name. Every put looks up its tube's waiters, and often there are none at all.
         if self.0.is_empty() {
             return None;
         }
@@ -26,7 +27,7 @@ impl<V> NameMap<V> {
         self.0.contains_key(&key_of(name))
     }
 
-    /// What stood there before.
+    /// Returns the previous value, if there was one.
     pub(super) fn insert(&mut self, name: TubeName, value: V) -> Option<V> {
         self.0.insert((hash_of(&name), name), value)
     }
@@ -39,13 +40,13 @@ impl<V> NameMap<V> {
         self.0.remove(&key_of(name))
     }
 
-    /// All names, in an order that means nothing but is the same on every node.
+    /// Returns all names, in an arbitrary order that is the same on every node.
     pub(super) fn names(&self) -> impl Iterator<Item = &TubeName> {
         self.0.keys().map(|(_, name)| name)
     }
 }
 
-/// By hand, because a derived one would ask for `V: Default`.
+/// Not derived, because that would require `V: Default`.
 impl<V> Default for NameMap<V> {
     fn default() -> Self {
         Self(BTreeMap::new())

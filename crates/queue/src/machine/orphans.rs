@@ -1,9 +1,11 @@
-//! Reservations that outlast their session, from feature level 4 (docs/adr/0021).
+//! Reservations that outlast their session, from feature level 4 (ADR 0021).
 //!
 //! A worker usually survives the node that it was connected to. When the cluster ends a session, its reservations are
-//! therefore *orphaned* instead of released: their holder becomes [`SessionId::ORPHAN`], and their deadline is the earlier
-//! of the TTR and the end of the grace period. Any session can take over an orphaned reservation, or one of a suspended
-//! origin, with [`Command::Claim`]. The reservation changes hands in one step, so a job never has two holders.
+//! therefore *orphaned* instead of released: their holder becomes [`SessionId::ORPHAN`], and they end with their TTR or
+//! with a grace period, whichever is earlier.
+//!
+//! With [`Command::Claim`], any session can take over an orphaned reservation, or one of another node that is
+//! suspended. The holder changes in one step, so a job never has two holders.
 
 use trellis_types::{JobId, SessionId, Timestamp};
 
@@ -11,13 +13,16 @@ use super::{Machine, Reservation};
 use crate::{Command, CommandReply, CommandStatus, Event, Key, Outcome, managed::AttemptOutcome};
 
 impl Machine {
-    /// Orphans a reservation until this time, and returns whether it did. Deliveries of webhooks and WebSockets are
-    /// excluded, because they end with their session.
+    /// Orphans a reservation until the time `until`, and returns whether it did.
+    ///
+    /// Nothing is orphaned below feature level 4, or if `until` is not in the future. Deliveries to webhooks and
+    /// WebSockets are also excluded, because they end with their session.
     pub(super) fn orphan(&mut self, job: JobId, until: Timestamp) -> bool {
         let Some(reservation) = self.reservations.get(&job).copied() else {
             return false;
         };
-        // Only beanstalkd sessions identify themselves, and only they can reserve from a plain tube.
+        // This recognizes beanstalkd sessions: only they identify their worker, and only they can reserve from a plain
+        // tube.
         let worker = self
             .session(reservation.holder)
             .and_then(|session| session.worker.clone());
@@ -44,14 +49,14 @@ impl Machine {
             .is_some_and(|reservation| reservation.holder == SessionId::ORPHAN)
     }
 
-    /// The session that has reserved a job, unless its reservation can be taken over.
+    /// Returns the session that has reserved the job, if its incarnation is open and not suspended.
     pub fn active_holder(&self, job: JobId) -> Option<SessionId> {
         let holder = self.reservations.get(&job)?.holder;
         let incarnation = self.incarnations.get(&holder.incarnation)?;
         (!incarnation.suspended).then_some(holder)
     }
 
-    /// Executes the command inside a [`Command::Claim`].
+    /// Executes the command inside a [`Command::Claim`], after taking over the job's reservation if that is allowed.
     pub(super) fn claim(
         &mut self,
         session: SessionId,
@@ -61,7 +66,8 @@ impl Machine {
         let Some(job) = command.claimed_job() else {
             return CommandStatus::Reply(CommandReply::Undecodable);
         };
-        // A lease has no node that could fail. A node closes its own sessions in the log before it accepts a retry.
+        // Only orphaned reservations and those of other nodes can be taken over. A message lease has no node that could
+        // fail, and a node closes its own old session in the log before it accepts a retry.
         let is_foreign = |reservation: &Reservation| {
             let incarnation = reservation.holder.incarnation;
             reservation.holder == SessionId::ORPHAN
@@ -94,7 +100,8 @@ impl Machine {
                     .unwrap_or(CommandReply::NotFound),
             );
         }
-        // The client knows of this reservation, so neither its sequence number nor its start may let it pass for unseen.
+        // The client has received this reservation, so it must not be revoked as undelivered later. It keeps its old
+        // sequence number, and a `touch`, which continues the reservation, clears its start time.
         let reserved_at = match command {
             Command::Touch { .. } => Timestamp(0),
             _ => reservation.reserved_at,

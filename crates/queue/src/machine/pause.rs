@@ -1,16 +1,17 @@
+//! The command `pause-tube`, and the end of a pause.
+
 use trellis_types::{IncarnationId, Seconds, SessionId, Timestamp, TubeName};
 
 use super::Machine;
 use crate::{CommandReply, Key, Outcome, TubeId};
 
-/// The reference that keeps a paused tube whose clients the cluster has disconnected. It ends with the pause.
+/// A placeholder reference that keeps a paused tube after the cluster has ended its clients' sessions. It is removed
+/// when the pause ends.
 pub(super) const KEPT_FOR_PAUSE: IncarnationId = SessionId::ORPHAN.incarnation;
 
 impl Machine {
-    /// Holds back a tube's ready jobs for `delay` from now, in place of any running pause; 0 ends
-    /// it at once. An unknown tube is not created.
-    ///
-    /// Source: protocol 5.13 and 6.8.
+    /// Pauses a tube for `delay` from now, replacing any current pause. A delay of 0 ends the pause. An unknown tube is
+    /// not created (protocol 5.13 and 6.8).
     pub(super) fn pause_tube(
         &mut self,
         name: &TubeName,
@@ -34,14 +35,15 @@ impl Machine {
         CommandReply::Paused
     }
 
-    /// The pause is over: whoever waited for this tube is served now.
+    /// Ends the pause, and assigns the tube's ready jobs to its waiters.
     pub(super) fn end_pause(&mut self, id: TubeId, out: &mut Outcome) {
         self.set_pause(id, Seconds(0), Timestamp(0));
         self.dispatch(id, out);
         self.remove_tube_if_unused(id);
     }
 
-    /// Keeps a paused tube until its pause ends, so that workers that move to another node find it paused.
+    /// Keeps a paused tube until its pause ends, so that workers that reconnect to another node still find it paused.
+    /// Does nothing below feature level 4.
     pub(super) fn keep_pause(&mut self, id: TubeId) {
         if self.at_level_4() && self.tubes.get(id).is_some_and(|tube| tube.is_paused()) {
             self.mark_dirty(Key::Tube(id));

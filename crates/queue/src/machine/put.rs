@@ -1,3 +1,5 @@
+//! The command `put`, and the creation of jobs.
+
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName, limits};
 
@@ -7,11 +9,11 @@ use super::{
 };
 use crate::{Change, CommandReply, JobState, Key, Outcome, TubeId};
 
-/// What a new job begins with.
+/// The initial values of a job that is about to be created.
 pub(super) struct NewJob<'a> {
     pub(super) tube: TubeId,
     pub(super) priority: Priority,
-    /// Its place among equal priorities; `None` is by its id.
+    /// Orders the job among those of equal priority. `None` puts it last, normally by using its ID.
     pub(super) order: Option<u64>,
     pub(super) state: JobState,
     pub(super) delay: Seconds,
@@ -21,14 +23,12 @@ pub(super) struct NewJob<'a> {
 }
 
 impl Machine {
-    /// A new job. It gets the next id, becomes delayed or ready, and goes to a waiter at once if
-    /// there is one. `ttr` 0 becomes 1 s.
+    /// Creates a ready or delayed job, and assigns a ready one to the first waiter. A `ttr` of 0 becomes 1 s (protocol
+    /// 5.1).
     ///
-    /// Refused with [`Answer::OutOfMemory`], without burning an id, at the bounds for jobs, body
-    /// bytes and tubes, and while puts are refused for want of disk; with [`Answer::Elsewhere`] if another
-    /// group takes this tube's jobs.
-    ///
-    /// Source: protocol 5.1; design 11.
+    /// The reply is [`CommandReply::OutOfMemory`] at a limit of the cluster or the queue, and while puts are refused
+    /// for lack of disk space (design 11). It is [`CommandReply::WrongGroup`] if this group does not accept puts to the
+    /// tube. A rejected put uses up no ID.
     pub(super) fn put(
         &mut self,
         tube: &TubeName,
@@ -42,7 +42,8 @@ impl Machine {
             return CommandReply::WrongGroup;
         }
         let body_bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
-        // Otherwise only sends and pulls free expired records, and there may be none.
+        // Expired deduplication records use memory. Below feature level 4, only sends and pulls would remove them
+        // otherwise, and there may be none.
         if self.is_memory_full() || !self.has_memory_for_job() {
             self.remove_expired_dedup(4);
         }
@@ -72,7 +73,7 @@ impl Machine {
         CommandReply::Inserted(id)
     }
 
-    /// A new job that was admitted.
+    /// Creates a job and returns its ID. The caller has already checked the limits.
     pub(super) fn create_job(&mut self, new_job: NewJob<'_>, out: &mut Outcome) -> JobId {
         let NewJob { tube, state, .. } = new_job;
         let body_bytes = u32::try_from(new_job.body.len()).unwrap_or(u32::MAX);
@@ -105,7 +106,7 @@ impl Machine {
             body_crc: crc32c::crc32c(new_job.body),
         };
         self.insert_job(job, state);
-        // A copy: a slice would keep the whole entry in memory for as long as the body is known.
+        // Copy the body. A slice would keep the entry's whole buffer in memory for as long as the body is cached.
         out.changes.push(Change::Body {
             job: id,
             body: Bytes::copy_from_slice(new_job.body),
@@ -116,7 +117,7 @@ impl Machine {
         id
     }
 
-    /// Where a job goes that was put or released with this delay in milliseconds, counted from now.
+    /// Returns the state of a job that is put or released now with this delay.
     pub(super) fn ready_or_delayed(&self, delay_ms: u64) -> JobState {
         match delay_ms {
             0 => JobState::Ready,
@@ -129,7 +130,7 @@ impl Machine {
     pub(super) fn can_accept_job(&self, body_bytes: u32) -> bool {
         let bytes = self.counts.job_bytes.saturating_add(u64::from(body_bytes));
         !self.meta.puts_refused
-            // Behind the last one stands the first number of the next group, which is no job.
+            // The sequence bits wrap to 0 once this group has used up its IDs.
             && self.meta.next_job & limits::JOB_ID_MAX != 0
             && self.jobs.len() < self.meta.jobs_max
             && self.has_memory_for_job()

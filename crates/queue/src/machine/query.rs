@@ -1,7 +1,7 @@
-//! Questions. They change nothing and never enter the log; `now` is what the asker takes for the
-//! present, because time in the machine stands still between entries.
+//! Read-only queries, which never enter the log (design 8; protocol 5.10, 5.14, 5.15 and 7).
 //!
-//! Source: design 8; protocol 5.10, 5.14, 5.15 and 7.
+//! The state machine's time advances only with entries. Queries that report ages or remaining times therefore take the
+//! caller's estimate of cluster time as `now`.
 
 use trellis_types::{
     IncarnationId, JobId, NodeId, Priority, SessionId, Timestamp, TubeName, limits,
@@ -10,16 +10,16 @@ use trellis_types::{
 use super::{Machine, jobs::PackedState};
 use crate::{IncarnationView, JobView, ServerView, TubeView};
 
-/// How many priorities of a tube are looked at for its oldest job.
+/// The number of distinct priorities that [`Machine::oldest_ready`] examines.
 const PRIORITIES_SCANNED_MAX: usize = 32;
 
 impl Machine {
-    /// Cluster time of the last entry.
+    /// Returns the cluster time of the last applied entry.
     pub fn now(&self) -> Timestamp {
         self.meta.now
     }
 
-    /// What `stats-job` tells of a job at `now`; `None` if there is none.
+    /// Returns the data of `stats-job`, or `None` if the job does not exist.
     pub fn job(&self, id: JobId, now: Timestamp) -> Option<JobView> {
         let job = self.jobs.get(id)?;
         let reservation = self.reservations.get(&id);
@@ -54,7 +54,7 @@ impl Machine {
         })
     }
 
-    /// What `stats-tube` tells of a tube at `now`; `None` if there is none.
+    /// Returns the replicated part of `stats-tube`, or `None` if the tube does not exist.
     pub fn tube(&self, name: &TubeName, now: Timestamp) -> Option<TubeView> {
         let tube = self.tube_by_name(name)?;
         Some(TubeView {
@@ -83,7 +83,7 @@ impl Machine {
         })
     }
 
-    /// The replicated part of `stats`.
+    /// Returns the replicated part of `stats`.
     pub fn server(&self) -> ServerView {
         ServerView {
             urgent: self.counts.urgent,
@@ -101,28 +101,29 @@ impl Machine {
         }
     }
 
-    /// What all members agreed to understand: 0 until the first raise. What apply does depends on it.
+    /// Returns the feature level, which selects the behavior of `apply`. It is 0 until the first leader sets it.
     pub fn feature_level(&self) -> u32 {
         self.meta.feature_level
     }
 
-    /// The ID that the next job will get.
     pub fn next_job_id(&self) -> JobId {
         JobId(self.meta.next_job)
     }
 
-    /// What the next hold, wait or burial will be numbered.
+    /// Returns the sequence number that the next reservation, blocked reserve or buried job will get.
     pub fn next_sequence(&self) -> u64 {
         self.meta.next_sequence
     }
 
-    /// The names of all tubes, in order of creation.
+    /// Returns the names of all tubes, in order of creation.
     pub fn tubes(&self) -> impl Iterator<Item = &TubeName> + '_ {
         self.tubes.values().map(|tube| &tube.name)
     }
 
-    /// When the oldest ready job of a tube was put: of those that are first of their priority, and there of the first
-    /// [`PRIORITIES`]. A job that was released keeps its age and its place, so it is never far from the truth.
+    /// Estimates the creation time of the tube's oldest ready job.
+    ///
+    /// It examines only the first job of up to [`PRIORITIES_SCANNED_MAX`] priorities and of a sample of message groups.
+    /// That is usually exact, because jobs of equal priority are sorted by age, even after a release.
     pub fn oldest_ready(&self, tube: &TubeName) -> Option<Timestamp> {
         let tube = self.tube_by_name(tube)?;
         let heads = tube.priority_heads().take(PRIORITIES_SCANNED_MAX);
@@ -133,7 +134,8 @@ impl Machine {
             .min()
     }
 
-    /// The ready job that is first by (priority, order). A pause plays no part.
+    /// Returns the tube's first ready job by (priority, order), even if the tube is paused. If all ready messages wait
+    /// in their message groups, returns one of those.
     pub fn peek_ready(&self, tube: &TubeName) -> Option<JobId> {
         let tube = self.tube_by_name(tube)?;
         let first_in_message_group = || Some(tube.managed.as_ref()?.keyed_ready.first()?.1);
@@ -141,7 +143,7 @@ impl Machine {
         first.map(|key| key.job)
     }
 
-    /// The delayed job that matures first.
+    /// Returns the tube's delayed job that becomes ready first.
     pub fn peek_delayed(&self, tube: &TubeName) -> Option<JobId> {
         self.tube_by_name(tube)?
             .delayed
@@ -149,7 +151,7 @@ impl Machine {
             .map(|(_, job)| *job)
     }
 
-    /// The job that has been buried longest.
+    /// Returns the tube's job that has been buried longest.
     pub fn peek_buried(&self, tube: &TubeName) -> Option<JobId> {
         self.tube_by_name(tube)?
             .buried
@@ -157,7 +159,7 @@ impl Machine {
             .map(|(_, job)| *job)
     }
 
-    /// Whether an immediate reserve over `tubes` would get a job (a paused tube gives none).
+    /// Returns whether a reserve on `tubes` would get a job now. A paused tube provides none.
     pub fn would_reserve(&self, tubes: &[TubeName]) -> bool {
         tubes
             .iter()
@@ -165,13 +167,13 @@ impl Machine {
             .any(|tube| self.next_to_deliver(tube).is_some())
     }
 
-    /// The best job that an immediate reserve over `tubes` would get: its priority, and when it was put.
+    /// Returns the priority and creation time of the job that a reserve on `tubes` would get now.
     pub fn best_ready(&self, tubes: &[TubeName]) -> Option<(Priority, Timestamp)> {
         let job = self.jobs.get(self.best_job(tubes)?)?;
         Some((job.priority, job.created))
     }
 
-    /// The ready jobs of a tube that reserves may get, best first.
+    /// Returns the tube's ready jobs in delivery order, or nothing if the tube cannot deliver now.
     pub fn deliverable_jobs(&self, tube: &TubeName) -> impl Iterator<Item = JobId> + '_ {
         let tube = self.tube_by_name(tube);
         let tube = tube.filter(|tube| self.next_to_deliver(tube).is_some());
@@ -179,30 +181,30 @@ impl Machine {
             .flat_map(|tube| tube.ready.iter().map(|key| key.job))
     }
 
-    /// When a session that waits is warned of the end of a hold; `None` if it holds nothing.
+    /// Returns when a blocked reserve of the session gets `DEADLINE_SOON`, or `None` if the session has no
+    /// reservations.
     pub fn deadline_soon_at(&self, session: SessionId) -> Option<Timestamp> {
         let (deadline, _) = self.session(session)?.deadlines.first()?;
         Some(deadline.before_ms(limits::SAFETY_MARGIN_MS))
     }
 
-    /// Whether a session holds a job.
     pub fn has_reservations(&self, session: SessionId) -> bool {
         self.session(session)
             .is_some_and(|session| !session.reservations.is_empty())
     }
 
-    /// Whether a reserve of this session is parked.
+    /// Returns whether the session has a blocked reserve or pull.
     pub fn is_waiting(&self, session: SessionId) -> bool {
         self.is_blocked(session)
     }
 
-    /// Whether the machine knows that sessions of `origin` use or watch `tube`.
+    /// Returns whether the log has recorded that sessions of `incarnation` use or watch `tube`.
     pub fn has_reference(&self, incarnation: IncarnationId, tube: &TubeName) -> bool {
         self.tube_by_name(tube)
             .is_some_and(|tube| tube.references.binary_search(&incarnation).is_ok())
     }
 
-    /// What is known of a node's origins; `None` if it never opened one.
+    /// Returns the state of the node's latest incarnation, or `None` if it has never opened one.
     pub fn incarnation(&self, node: NodeId) -> Option<IncarnationView> {
         let row = self.incarnation_row(node)?;
         Some(IncarnationView {
@@ -217,14 +219,14 @@ impl Machine {
         })
     }
 
-    /// The same of all nodes that ever opened one, by node id.
+    /// Returns the latest incarnation of every node that has opened one, sorted by node ID.
     pub fn incarnations(&self) -> impl Iterator<Item = IncarnationView> + '_ {
         self.highest_epochs
             .keys()
             .filter_map(|node| self.incarnation(*node))
     }
 
-    /// Whether the node was removed from the cluster for ever.
+    /// Returns whether the node was permanently removed from the cluster.
     pub fn is_retired(&self, node: NodeId) -> bool {
         self.meta.retired.binary_search(&node).is_ok()
     }

@@ -1,16 +1,15 @@
+//! Tube references, which keep an empty tube in existence while a session uses or watches it (design 7.8).
+
 use trellis_types::{IncarnationId, TubeName};
 
 use super::Machine;
 use crate::{CommandReply, Key};
 
 impl Machine {
-    /// Notes that sessions of `origin` use or watch a tube (`set`), or that none does any more.
-    /// Setting creates the tube; clearing the last reference to an empty one ends it. Both are
-    /// idempotent.
+    /// Adds (`set`) or removes the incarnation's reference to a tube. Both are idempotent.
     ///
-    /// Refused with [`Answer::OutOfMemory`] if the tube would be one too many.
-    ///
-    /// Source: design 7.8.
+    /// Adding a reference creates the tube, or replies [`CommandReply::OutOfMemory`] at the tube limit. Removing one
+    /// also removes the tube if nothing else keeps it.
     pub(super) fn set_reference(
         &mut self,
         incarnation: IncarnationId,

@@ -1,20 +1,20 @@
+//! The commands `reserve` and `reserve-job`, and the start of a reservation.
+
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName};
 
 use super::Machine;
 use crate::{CommandReply, CommandStatus, JobState, level};
 
 impl Machine {
-    /// The best ready job over all of `tubes`, or a place in line.
+    /// Reserves the most urgent ready job of `tubes`, or blocks the session (protocol 5.3 and 6.6; design 6).
     ///
-    /// A ready job beats `DEADLINE_SOON`, which beats waiting and `TIMED_OUT`. A paused tube gives
-    /// nothing. A reserve of a suspended origin takes no job but waits, so that a node that is
-    /// away swallows none; with time-out 0 it is decided as usual.
+    /// A ready job takes precedence over `DEADLINE_SOON`, which takes precedence over blocking and `TIMED_OUT`. A
+    /// paused tube provides no job. A reserve of a suspended node takes no job unless its timeout is 0, so that jobs
+    /// are not assigned to an unreachable client.
     ///
-    /// The first in line needs no regard: nobody whose turn it is waits beside a ready job.
+    /// This cannot overtake an earlier waiter, because a deliverable job never has a waiter on an active node.
     ///
-    /// Refused with [`Answer::OutOfMemory`] if it lists more names than the setting allows.
-    ///
-    /// Source: protocol 5.3 and 6.6; design 6.
+    /// The reply is [`CommandReply::OutOfMemory`] if `tubes` exceeds the limit on watched tubes.
     pub(super) fn reserve(
         &mut self,
         session: SessionId,
@@ -35,7 +35,8 @@ impl Machine {
         {
             return CommandStatus::Reply(reply);
         }
-        // Also of a suspended origin, beside a ready job: it would be warned by the next entry.
+        // This also applies to a suspended node for which a job is ready. If its reserve blocked, the next entry would
+        // give the same reply.
         if self.is_deadline_soon(session) {
             return CommandStatus::Reply(CommandReply::DeadlineSoon);
         }
@@ -51,11 +52,10 @@ impl Machine {
         CommandStatus::Blocked
     }
 
-    /// That very job: ready, delayed or buried, in whatever tube, paused or not.
+    /// Reserves a ready, delayed or buried job by ID, even in a paused tube (protocol 5.4).
     ///
-    /// [`Answer::NotFound`] if there is none or somebody holds it, the asker included.
-    ///
-    /// Source: protocol 5.4.
+    /// The reply is [`CommandReply::NotFound`] if the job does not exist, has expired, or is reserved, even by the same
+    /// session.
     pub(super) fn reserve_job(&mut self, session: SessionId, id: JobId) -> CommandReply {
         if self.reservations.contains_key(&id) {
             return CommandReply::NotFound;
@@ -64,7 +64,8 @@ impl Machine {
             .unwrap_or(CommandReply::NotFound)
     }
 
-    /// Begins a hold: one reservation more, a whole TTR from now. `None` if there is no such job, or it has expired.
+    /// Reserves the job for its full TTR, and returns the reply. Returns `None` if the job does not exist or has
+    /// exceeded its retention period.
     pub(super) fn start_reservation(
         &mut self,
         id: JobId,
@@ -82,7 +83,7 @@ impl Machine {
         })
     }
 
-    /// The same for so long. Which attempt it is.
+    /// Like [`Self::start_reservation`], but reserves the job for `ttr` and returns the attempt number.
     pub(super) fn start_reservation_for(
         &mut self,
         id: JobId,
@@ -115,7 +116,8 @@ impl Machine {
         Some(attempt)
     }
 
-    /// The smallest (priority, order) over the heads of these tubes; their order plays no part.
+    /// Returns the deliverable job with the smallest (priority, order) in any of `tubes`. The order of `tubes` does not
+    /// matter.
     pub(super) fn best_job(&self, tubes: &[TubeName]) -> Option<JobId> {
         tubes
             .iter()

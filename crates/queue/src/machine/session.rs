@@ -1,3 +1,5 @@
+//! The replicated state of client sessions, and the command that closes one.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -14,29 +16,31 @@ use crate::{
     managed::{AttemptOutcome, ManagedReply, PullOptions},
 };
 
-/// A client, as long as it holds, waits or has identified itself.
+/// The replicated state of a client session. It exists only while the session has reservations, is blocked, or has
+/// identified its worker.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Session {
     pub(super) blocked_reserve: Option<BlockedReserve>,
     pub(super) worker: Option<Arc<WorkerInfo>>,
-    /// Its holds in order of reservation.
+    /// The reserved jobs by sequence number, and thus in reservation order.
     pub(super) reservations: BTreeMap<u64, JobId>,
-    /// Its holds by deadline.
+    /// The reserved jobs by deadline.
     pub(super) deadlines: BTreeSet<(Timestamp, JobId)>,
 }
 
-/// A parked reserve.
+/// A reserve or pull that waits for a job.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct BlockedReserve {
-    /// Its place in line.
+    /// The position in the wait queues. Lower numbers are served first.
     pub(super) sequence: u64,
-    /// What it watches; no name twice.
+    /// The watched tubes, without duplicates.
     pub(super) tubes: Box<[TubeName]>,
-    /// When it times out.
+    /// `None` if the reserve has no timeout.
     pub(super) timeout_at: Option<Timestamp>,
-    /// When it ends with `DEADLINE_SOON`; follows from the session's holds.
+    /// When the reserve gets `DEADLINE_SOON`. It is derived from the session's earliest deadline, and is `None` for a
+    /// pull.
     pub(super) deadline_soon_at: Option<Timestamp>,
-    /// What it waits for if it is a pull.
+    /// The options of a pull, or `None` for a beanstalkd reserve.
     pub(super) pull: Option<PullOptions>,
 }
 
@@ -71,7 +75,7 @@ impl Machine {
             .is_some_and(|session| session.blocked_reserve.is_some())
     }
 
-    /// Forgets a session of which there is nothing left to know.
+    /// Removes the session's entry if it has no reservations, blocked reserve or worker.
     pub(super) fn remove_session_if_idle(&mut self, id: SessionId) {
         if let Some(state) = self.incarnations.get_mut(&id.incarnation)
             && state
@@ -83,10 +87,10 @@ impl Machine {
         }
     }
 
-    /// Ends a wait, if there is one, with `answer`: its time is up, a hold of its session enters
-    /// the safety margin, or the client has half-closed and will be sent no job any more.
+    /// Completes the session's blocked reserve, if it has one, without a job. A reserve gets `reply`, and a pull gets
+    /// an empty result.
     ///
-    /// Source: protocol 1.10, 6.6 and 6.7.
+    /// This happens on a timeout, on `DEADLINE_SOON`, and when the client half-closes (protocol 1.10, 6.6 and 6.7).
     pub(super) fn finish_blocked_reserve(
         &mut self,
         session: SessionId,
@@ -102,13 +106,15 @@ impl Machine {
         }
     }
 
-    /// The client is gone: its wait goes first, so that it gets none of its own jobs back; then
-    /// its holds return in order of reservation, each offered before the next.
+    /// Closes a session (design 7; protocol 6.9).
     ///
-    /// Of `unseen` it was never told. If the connection was `lost` the rest has failed, in a queue: else a
-    /// message that ends its worker would come back for ever. With `keep_ms` it is orphaned instead.
-    ///
-    /// Source: design 7; protocol 6.9.
+    /// Its blocked reserve is removed first, so that it cannot receive its own jobs. Its reservations then end in the
+    /// order in which they were made. The first rule that applies decides how:
+    /// - A reservation in `undelivered` is released, and does not count as an attempt.
+    /// - If `keep_ms` is positive, an eligible reservation is orphaned.
+    /// - If the connection was `lost`, a message of a managed queue fails, unless a cluster fault excuses it. A message
+    ///   that crashes its worker would otherwise be retried forever.
+    /// - Any other job is released.
     pub(super) fn close_session(
         &mut self,
         session: SessionId,

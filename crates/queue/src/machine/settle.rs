@@ -1,5 +1,7 @@
-//! How a job leaves its holder's hands. Who does not hold it is told `NOT_FOUND`, as if there were
-//! no such job: the protocol has one word for both.
+//! The commands `delete`, `release`, `bury` and `touch`.
+//!
+//! If another session holds the job, the reply is `NOT_FOUND`, because the protocol does not distinguish that from a
+//! missing job.
 
 use trellis_types::{JobId, Priority, Seconds, SessionId};
 
@@ -11,9 +13,7 @@ use super::{
 use crate::{CommandReply, JobState, Key, Outcome, TubeId, managed::AttemptOutcome};
 
 impl Machine {
-    /// Ends a job. A held one can only be deleted by its holder, any other by anybody.
-    ///
-    /// Source: protocol 5.5.
+    /// Deletes a job. Only the holder can delete a reserved job, but any session can delete the others (protocol 5.5).
     pub(super) fn delete(&mut self, session: SessionId, id: JobId) -> CommandReply {
         let Some(job) = self.jobs.get(id) else {
             return CommandReply::NotFound;
@@ -51,11 +51,11 @@ impl Machine {
         }
     }
 
-    /// Gives a held job back, at once or after `delay`, with a new priority. Among jobs of equal
-    /// priority it takes its old place: order goes by age, not by release. In a queue that is a failure, and
-    /// where keys are ordered the priority stays, or the next message of its key would come first.
+    /// Releases a reserved job with a new priority and delay (protocol 5.6). Among jobs of equal priority, it returns
+    /// to its old position.
     ///
-    /// Source: protocol 5.6.
+    /// In a managed queue, a release counts as a failure. A message with an ordered key keeps its priority, so that the
+    /// next message with that key cannot overtake it.
     pub(super) fn release(
         &mut self,
         session: SessionId,
@@ -82,7 +82,8 @@ impl Machine {
         if let Some(tube) = self.queue_of(id) {
             let bytes = self.jobs.get(id).map_or(0, |job| job.body_bytes);
             self.meter_operations(tube, bytes);
-            // `change` overwrites the delay from which the start is computed.
+            // Store the start of the retention period first, because `update` overwrites the delay from which it is
+            // computed.
             self.pin_retention_start(id);
             let failure = Failure {
                 delay_ms: delay.as_ms(),
@@ -96,9 +97,7 @@ impl Machine {
         CommandReply::Released
     }
 
-    /// Lays a held job aside, behind the tube's earlier burials, with a new priority.
-    ///
-    /// Source: protocol 5.7.
+    /// Buries a reserved job with a new priority, after the tube's other buried jobs (protocol 5.7).
     pub(super) fn bury(
         &mut self,
         session: SessionId,
@@ -120,9 +119,7 @@ impl Machine {
         CommandReply::Buried
     }
 
-    /// Starts the TTR again. The hold keeps its place among the holds of its session.
-    ///
-    /// Source: protocol 5.8.
+    /// Restarts the TTR of a reserved job (protocol 5.8).
     pub(super) fn touch_job(&mut self, session: SessionId, id: JobId) -> CommandReply {
         if self.reservation_of(session, id).is_none() {
             return CommandReply::NotFound;
@@ -134,7 +131,7 @@ impl Machine {
         CommandReply::Touched
     }
 
-    /// A hold ends so long after now. It keeps its holder, and its place among the holds of its session.
+    /// Moves a reservation's deadline to `ttr` from now. Its holder and sequence number stay the same.
     pub(super) fn extend_reservation(&mut self, id: JobId, ttr: Seconds) {
         let Some(reservation) = self.reservations.get(&id).copied() else {
             return;

@@ -1,3 +1,12 @@
+//! The timers of the state machine, such as delays, TTRs and reserve timeouts.
+//!
+//! The state machine has no clock. A timer fires in the first entry whose timestamp has reached it, and the leader
+//! proposes a tick if no other entry arrives (design 4.5). Each entry fires a limited number of timers, and leaves the
+//! rest to later entries (design 3.3).
+//!
+//! Timers fire in order of (time, kind, ID), which is the same on every node. They are derived from the rows, and
+//! rebuilt on loading.
+
 use std::collections::BTreeSet;
 
 use trellis_types::{JobId, SessionId, Timestamp};
@@ -5,33 +14,34 @@ use trellis_types::{JobId, SessionId, Timestamp};
 use super::{Machine, managed::AbandonReason};
 use crate::{CommandReply, MetaRow, Outcome, TubeId, managed::AttemptOutcome};
 
-/// Everything that happens by itself, by kind; within a kind by (moment, id).
+/// The pending timers: one set per kind, each sorted by (time, ID).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Timers {
-    /// Delayed jobs that become ready.
+    /// When delayed jobs become ready.
     pub(super) delayed: BTreeSet<(Timestamp, JobId)>,
-    /// Pauses that end.
+    /// When tube pauses end.
     pub(super) pauses: BTreeSet<(Timestamp, TubeId)>,
-    /// Holds whose TTR runs out: 1 ms after the deadline.
+    /// When reservations expire, which is 1 ms after their deadline.
     pub(super) ttr: BTreeSet<(Timestamp, JobId)>,
-    /// The same in queues from level 3. These wait until the leader confirms the health of the cluster.
+    /// Like `ttr`, for managed queues from feature level 3. These fire only after the leader has confirmed that all
+    /// cluster faults up to that time are recorded (ADR 0015).
     pub(super) delivery_timeouts: BTreeSet<(Timestamp, JobId)>,
-    /// Waits of sessions of which a hold enters its safety margin.
+    /// When blocked reserves get `DEADLINE_SOON`, because a reservation of their session enters the safety margin.
     pub(super) deadline_soon: BTreeSet<(Timestamp, SessionId)>,
-    /// Waits that time out.
+    /// When blocked reserves and pulls time out.
     pub(super) reserve_timeouts: BTreeSet<(Timestamp, SessionId)>,
-    /// Queues that may start messages again.
+    /// When rate-limited queues have tokens again.
     pub(super) refills: BTreeSet<(Timestamp, TubeId)>,
-    /// Queues that look at the age of their messages, or are being deleted.
+    /// When queues continue their deletion or, below feature level 4, check for expired messages.
     pub(super) retention_checks: BTreeSet<(Timestamp, TubeId)>,
-    /// Queues whose oldest history segment expires.
+    /// When the oldest history segment of each queue expires.
     pub(super) history_expiries: BTreeSet<(Timestamp, TubeId)>,
-    /// Queues whose oldest message expires, from level 4.
+    /// When the oldest waiting message of each queue expires. Used from feature level 4.
     pub(super) message_expiries: BTreeSet<(Timestamp, TubeId)>,
 }
 
-/// One thing that is due. The order of the variants is the order at one moment: part of the
-/// feature level, for ever.
+/// One timer. The order of the variants breaks ties between timers that are due at the same time, so it must never
+/// change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     Delayed(JobId),
@@ -46,7 +56,7 @@ enum Timer {
 }
 
 impl Timers {
-    /// The next thing in order of (due moment, kind, id).
+    /// Returns the next timer to fire, in order of (time, kind, ID).
     fn first(&self, meta: &MetaRow) -> Option<(Timestamp, Timer)> {
         [
             self.delayed
@@ -73,7 +83,8 @@ impl Timers {
             self.history_expiries
                 .first()
                 .map(|(at, id)| (*at, Timer::HistoryExpiry(*id))),
-            // Last, because a backlog of long expired messages would hold up the timers of all tubes.
+            // Treat an overdue expiry as due now, which sorts it last. A backlog of long-expired messages would
+            // otherwise delay the timers of all tubes.
             self.message_expiries
                 .first()
                 .map(|(at, id)| (meta.now.max(*at), Timer::MessageExpiry(*id))),
@@ -85,8 +96,11 @@ impl Timers {
 }
 
 impl Machine {
-    /// When something happens by itself next; not later than [`Self::now`] if the bound per entry
-    /// has left some over. `None` if only a command can change anything.
+    /// Returns when the next timer is due, or `None` if there is none. The result is at or before [`Self::now`] while
+    /// there is a backlog.
+    ///
+    /// It ignores the delivery timeouts that still need the leader's confirmation; see
+    /// [`Self::next_unconfirmed_timeout`].
     pub fn next_due(&self) -> Option<Timestamp> {
         let first = self.timers.first(&self.meta);
         first
@@ -96,13 +110,10 @@ impl Machine {
             .min()
     }
 
-    /// Lets everything happen that is due, in order of (due moment, kind, id), at most
-    /// `bound`; the rest comes with the next entry.
+    /// Fires up to `budget` due timers in order, and leaves the rest to later entries (design 3).
     ///
-    /// What begins here (the TTR of a job handed to a waiter) begins now, not at the moment at
-    /// which it was due: a pause of the cluster eats no worker's time.
-    ///
-    /// Source: design 3.
+    /// If a timer assigns a job to a waiter, the new TTR starts now, not when the timer was due. A stall of the cluster
+    /// therefore does not shorten it.
     pub(super) fn fire_timers(&mut self, budget: usize, out: &mut Outcome) {
         for _ in 0..budget {
             match self.timers.first(&self.meta) {
@@ -110,7 +121,7 @@ impl Machine {
                     self.fire(timer, out);
                     self.dispatch_pending_queues(out);
                 }
-                // Expired records have no effect, so they wait for everything else.
+                // Expired deduplication records are already ignored, so removing them has the lowest priority.
                 _ if self
                     .next_dedup_sweep()
                     .is_some_and(|at| at <= self.meta.now) =>

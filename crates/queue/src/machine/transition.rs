@@ -1,4 +1,9 @@
-//! Where jobs stand. The only place that changes the indexes over jobs and their counts.
+//! Job state transitions, which keep the indexes, counts and timers consistent with the jobs.
+//!
+//! Commands create jobs with `insert_job`, change their state with `transition`, and delete them with `remove_job`. A
+//! transition removes the job from all indexes of its old state, updates it, and adds it to those of the new state.
+//!
+//! These three functions do not serve waiters. `make_ready` and its variants do.
 
 use std::collections::BTreeMap;
 
@@ -24,13 +29,13 @@ impl Machine {
             PackedState::Buried(sequence) => JobState::Buried { sequence },
             PackedState::Reserved => match self.reservations.get(&job.id) {
                 Some(reservation) => reservation.state(),
-                // Cannot be (`check`); a job that nobody holds may be reserved.
+                // Unreachable, as `check` verifies. Treating the job as ready avoids a panic.
                 None => JobState::Ready,
             },
         }
     }
 
-    /// The hold of `session` on this job, if it has one.
+    /// Returns the job's reservation if `session` holds it.
     pub(super) fn reservation_of(&self, session: SessionId, id: JobId) -> Option<Reservation> {
         self.reservations
             .get(&id)
@@ -38,7 +43,7 @@ impl Machine {
             .filter(|reservation| reservation.holder == session || planted(Bug::StaleOwnerSettles))
     }
 
-    /// Lets a new job in. Its standing must not have been indexed before.
+    /// Adds a new job to the job table and to the indexes of `state`.
     pub(super) fn insert_job(&mut self, job: Job, state: JobState) {
         let (id, key, tube, was_reserved) = (job.id, job.ready_key(), job.tube, job.reserves > 0);
         self.mark_dirty(Key::Job(id));
@@ -51,7 +56,8 @@ impl Machine {
         self.index_age(id, true);
     }
 
-    /// Moves a job to `state`; `change` may alter its header on the way, when it stands nowhere.
+    /// Moves a job to `state`. `update` runs while the job is in no index, so it may change the job's priority, order
+    /// or tube.
     pub(super) fn transition(&mut self, id: JobId, state: JobState, update: impl FnOnce(&mut Job)) {
         let Some(job) = self.jobs.get(id) else { return };
         let (key, tube, old_state) = (job.ready_key(), job.tube, self.state_of(job));
@@ -83,7 +89,7 @@ impl Machine {
         }
     }
 
-    /// Ends a job; the tube may end with it.
+    /// Deletes a job, and also its tube if nothing else keeps it.
     pub(super) fn remove_job(&mut self, id: JobId) {
         let Some(job) = self.jobs.get(id) else { return };
         let (key, tube, state) = (job.ready_key(), job.tube, self.state_of(job));
@@ -108,14 +114,12 @@ impl Machine {
         self.remove_tube_if_unused(tube);
     }
 
-    /// Makes a job ready, whatever it was, and hands it to the first waiter in the same breath.
-    ///
-    /// Source: design 6; protocol 6.2.
+    /// Makes a job ready from any state, and assigns it to the first waiter in the same entry (design 6; protocol 6.2).
     pub(super) fn make_ready(&mut self, id: JobId, out: &mut Outcome) {
         self.make_ready_with(id, |_| {}, out);
     }
 
-    /// The same; `change` alters the header before anybody can get the job.
+    /// Like [`Self::make_ready`], but applies `update` to the job before a waiter can receive it.
     pub(super) fn make_ready_with(
         &mut self,
         id: JobId,
@@ -129,8 +133,10 @@ impl Machine {
         self.dispatch_returned(tube, out);
     }
 
-    /// Offers a job that has returned or moved to `tube`. A queue waits for the end of the command, which
-    /// may still return an earlier message of the same key.
+    /// Serves the waiters of `tube` after a job was released or moved there.
+    ///
+    /// From feature level 3, a managed queue defers this until the end of the command, which may still release an
+    /// earlier message with the same key.
     pub(super) fn dispatch_returned(&mut self, tube: TubeId, out: &mut Outcome) {
         if self.is_level_3_queue(tube) {
             self.queues_to_dispatch.insert(tube);
@@ -139,7 +145,7 @@ impl Machine {
         }
     }
 
-    /// Gives a job back, at once or after so many milliseconds.
+    /// Makes a job ready, or delayed if `delay_ms` is positive.
     pub(super) fn requeue(
         &mut self,
         id: JobId,
@@ -153,8 +159,8 @@ impl Machine {
         }
     }
 
-    /// Ends a hold of which no client was told: that reservation counts for nothing but the attempt's
-    /// number, which fences.
+    /// Releases a reservation that no client received. It does not count as an attempt, but its attempt number is not
+    /// reused, because that is a fencing token.
     pub(super) fn make_ready_undelivered(&mut self, id: JobId, out: &mut Outcome) {
         self.record_attempt(id, AttemptOutcome::Undelivered);
         self.mark_dirty(Key::Job(id));
@@ -163,7 +169,8 @@ impl Machine {
         self.make_ready(id, out);
     }
 
-    /// `delivered` if it was ever reserved.
+    /// Adds a job to the indexes, counts and timers of `state`. `was_reserved` says whether the job has ever been
+    /// reserved.
     pub(super) fn index_job(
         &mut self,
         id: TubeId,
@@ -233,7 +240,8 @@ impl Machine {
             }
             let frees_slot = tube.managed.is_some() && state != JobState::Ready;
             if frees_slot && !planted(Bug::FreedPlaceServesNobody) {
-                // Its place in flight, or its key's turn, may be another's.
+                // The job may have occupied a concurrency slot or blocked its message group, so another message may now
+                // be deliverable.
                 self.queues_to_dispatch.insert(id);
             }
             if let Some(message_group) = message_group {
@@ -282,7 +290,8 @@ fn message_group_of(
     attributes.get(&job)?.message_group
 }
 
-/// When a hold's TTR is due: beanstalkd's condition is now > deadline (protocol 6.5).
+/// Returns when a reservation's timer fires. In beanstalkd, a TTR expires only when the time is past the deadline
+/// (protocol 6.5).
 fn ttr_expiry(deadline: trellis_types::Timestamp) -> trellis_types::Timestamp {
     deadline.after_ms(1)
 }

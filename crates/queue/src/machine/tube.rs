@@ -1,3 +1,5 @@
+//! The in-memory form of a tube, and the creation and removal of tubes.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_types::{IncarnationId, JobId, Priority, Seconds, Timestamp, TubeName};
@@ -9,35 +11,37 @@ use super::{
 };
 use crate::{JobState, Key, TubeId, TubeRow, managed::MessageGroupId};
 
-/// A tube that exists, with its jobs in the orders in which they are asked for. Who waits for it
-/// stands with the origins, by name, because a wait outlives the tube.
+/// A tube, with an index of its jobs for each state except reserved.
+///
+/// Its waiters are not stored here but in the incarnations, by name, because a blocked reserve can outlive the tube.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Tube {
     pub(super) name: TubeName,
-    /// In order; at most one of each node.
+    /// The incarnations that keep the tube in existence, in ascending order; see [`TubeRow::references`].
     pub(super) references: Vec<IncarnationId>,
-    /// Length of the running pause; 0 if none.
+    /// The length of the current pause, or 0 if the tube is not paused.
     pub(super) pause: Seconds,
     pub(super) pause_until: Timestamp,
     pub(super) total_jobs: u64,
     pub(super) deletes: u64,
     pub(super) pauses: u64,
+    /// The ready jobs in delivery order. Of the ready messages in a message group, at most the head is here.
     pub(super) ready: BTreeSet<ReadyKey>,
     pub(super) urgent: u64,
     pub(super) delayed: BTreeSet<(Timestamp, JobId)>,
-    /// Held jobs.
+    /// The number of reserved jobs.
     pub(super) reserved: u64,
-    /// In order of burial.
+    /// The buried jobs by sequence number, and thus in the order in which they were buried.
     pub(super) buried: BTreeMap<u64, JobId>,
-    /// Of all its bodies.
+    /// The total size of the bodies of the tube's jobs.
     pub(super) bytes: u64,
-    /// What makes it a queue, if it is one.
+    /// The additional state of a managed queue, or `None` for a plain tube.
     pub(super) managed: Option<Box<ManagedQueue>>,
     pub(super) last_reserved: LastReserved,
 }
 
-/// When this process last saw a job of a tube reserved. It is not replicated state: it is neither stored nor compared, so
-/// `apply` must not read it.
+/// When this process last applied a reservation in a tube. It is not replicated state: it is neither stored nor
+/// compared, so `apply` must not read it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LastReserved(pub(super) Timestamp);
 
@@ -93,26 +97,26 @@ impl Tube {
         }
     }
 
-    /// Notes that sessions of `origin` use or watch it.
+    /// Records that sessions of `incarnation` use or watch the tube.
     pub(super) fn add_reference(&mut self, incarnation: IncarnationId) {
         if let Err(index) = self.references.binary_search(&incarnation) {
             self.references.insert(index, incarnation);
         }
     }
 
-    /// Notes that none of them does any more.
     pub(super) fn remove_reference(&mut self, incarnation: IncarnationId) {
         if let Ok(index) = self.references.binary_search(&incarnation) {
             self.references.remove(index);
         }
     }
 
-    /// A running pause ends with its due event, not by itself.
+    /// A pause lasts until its timer fires, even if `pause_until` has passed.
     pub(super) fn is_paused(&self) -> bool {
         self.pause != Seconds(0)
     }
 
-    /// The best ready job, unless a pause or a limit holds it back. See [`Machine::next_to_deliver`].
+    /// Returns the first ready job, unless the tube is paused or its queue cannot deliver now.
+    /// [`Machine::next_to_deliver`] also checks the job's retention period.
     pub(super) fn first_deliverable(&self) -> Option<ReadyKey> {
         let is_delivery_blocked =
             |managed: &ManagedQueue| managed.is_delivery_blocked(self.reserved);
@@ -123,7 +127,7 @@ impl Tube {
         }
     }
 
-    /// The first ready job of each priority, the most urgent one first.
+    /// Returns the first ready job of each priority, most urgent first.
     pub(super) fn priority_heads(&self) -> impl Iterator<Item = JobId> + '_ {
         let first = self.ready.first();
         let heads = std::iter::successors(first, |key| {
@@ -137,7 +141,7 @@ impl Tube {
         heads.map(|key| key.job)
     }
 
-    /// Its ready jobs, also those behind another one of their key.
+    /// Returns the number of ready jobs, including the messages that wait for an earlier one in their message group.
     pub(super) fn ready_count(&self) -> u64 {
         let ready = match &self.managed {
             None => self.ready.len(),
@@ -150,7 +154,7 @@ impl Tube {
         u64::try_from(ready).unwrap_or(u64::MAX)
     }
 
-    /// All its jobs.
+    /// Returns the number of jobs in all states.
     pub(super) fn job_count(&self) -> u64 {
         let others = self.delayed.len().saturating_add(self.buried.len());
         self.ready_count()
@@ -169,8 +173,8 @@ impl Tube {
                 .is_some_and(|managed| !managed.keyed_ready.is_empty())
     }
 
-    /// Whether it exists of its own right (protocol 4.2): it has jobs or references, or is
-    /// `default`, or a queue.
+    /// Returns whether the tube must be kept: it has jobs or references, is a managed queue, or is `default` (protocol
+    /// 4.2).
     pub(super) fn is_in_use(&self) -> bool {
         self.name.is_default()
             || !self.references.is_empty()
@@ -178,14 +182,14 @@ impl Tube {
             || self.has_jobs()
     }
 
-    /// Whether its ready messages without a key share one turn.
+    /// Returns whether this is a fair queue in which the messages without a key take one turn together.
     pub(super) fn shares_turn(&self) -> bool {
         self.managed
             .as_ref()
             .is_some_and(|managed| managed.shares_turn)
     }
 
-    /// `lane` is that of its key, if the job has one.
+    /// Adds a job to the tube's index for `state`. `message_group` is set for a message with a key.
     pub(super) fn index_job(
         &mut self,
         key: ReadyKey,
@@ -262,7 +266,7 @@ impl Machine {
         self.tubes.get(*self.tube_ids.get(name)?)
     }
 
-    /// The tube of this name, created if need be; `None` if that would be one too many.
+    /// Returns `None` if the tube does not exist and the tube limit is reached.
     pub(super) fn get_or_create_tube(&mut self, name: &TubeName) -> Option<TubeId> {
         if let Some(id) = self.tube_ids.get(name) {
             return Some(*id);
@@ -280,9 +284,7 @@ impl Machine {
         id
     }
 
-    /// Ends the tube if nothing keeps it any more; its counters and its pause go with it.
-    ///
-    /// Source: design 7.8; protocol 4.2.
+    /// Removes the tube, with its counters and pause, unless it is still in use (design 7.8; protocol 4.2).
     pub(super) fn remove_tube_if_unused(&mut self, id: TubeId) {
         if self.tubes.get(id).is_none_or(Tube::is_in_use) {
             return;

@@ -1,22 +1,22 @@
+//! The table of all tubes.
+
 use std::collections::BTreeMap;
 
 use super::tube::Tube;
 use crate::TubeId;
 
-/// All tubes by id, in pages of neighbouring ids.
+/// All tubes by ID, stored in pages of consecutive IDs.
 ///
-/// With 30,000 tubes that are put into in turn nothing of a tube is in the processor's caches when
-/// it is wanted, several times for each put. In a `BTreeMap` from id to tube the way down misses
-/// them at each of its last levels; here the map of pages stays in them, and what is missed is a
-/// place in a page and the tube. The price: the last tube of a page keeps all of it, half a KiB.
+/// Each put looks up its tube several times. With puts spread over 30,000 tubes, a plain `BTreeMap` would miss the CPU
+/// cache at each of its lower levels. The map of pages is small enough to stay cached, so only the page's slot and the
+/// tube itself miss. In exchange, a single remaining tube keeps its whole page, about half a KiB.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Tubes {
-    /// Never an empty page.
+    /// A page is removed with its last tube.
     pages: BTreeMap<u64, Page>,
     len: usize,
 }
 
-/// Ids per page.
 const PAGE_IDS: u64 = 32;
 
 type Page = [Option<Box<Tube>>; PAGE_IDS as usize];
@@ -36,7 +36,7 @@ impl Tubes {
         page.get_mut(slot_of(id))?.as_deref_mut()
     }
 
-    /// Adds a tube. False, and no change, if there is one of this id.
+    /// Adds a tube. Returns `false` and changes nothing if the ID is taken.
     pub(super) fn insert(&mut self, id: TubeId, tube: Tube) -> bool {
         let page = self.pages.entry(page_of(id)).or_default();
         match page.get_mut(slot_of(id)) {
@@ -59,7 +59,7 @@ impl Tubes {
         Some(*tube)
     }
 
-    /// By id, that is in order of creation.
+    /// Iterates by ID, which is the order of creation.
     pub(super) fn iter(&self) -> impl Iterator<Item = (TubeId, &Tube)> {
         self.pages.iter().flat_map(|(page, slots)| {
             let first = page.saturating_mul(PAGE_IDS);
@@ -79,7 +79,7 @@ fn page_of(id: TubeId) -> u64 {
 }
 
 fn slot_of(id: TubeId) -> usize {
-    // Below 32.
+    // The remainder is below 32, so the conversion cannot fail.
     usize::try_from(id.0 % PAGE_IDS).unwrap_or(usize::MAX)
 }
 

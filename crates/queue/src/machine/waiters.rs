@@ -1,4 +1,17 @@
-//! Waiting in line: parking, leaving, and being served.
+//! Blocked reserves, and the assignment of ready jobs to them (design 6).
+//!
+//! A reserve or pull that finds no job becomes a *waiter* in the wait queue of each tube that it watches. Waiters are
+//! replicated state, so they survive a change of leader. When a job becomes deliverable, the same entry *dispatches*
+//! it: it reserves the job for the longest-waiting session, and emits a deferred reply. A waiter can also end with a
+//! timeout or `DEADLINE_SOON`.
+//!
+//! Waiters of a suspended node are skipped, because their clients may be unreachable. They keep their position, and are
+//! served when the node is resumed.
+//!
+//! Invariants:
+//! - A session has at most one waiter.
+//! - Between entries, only waiters of suspended nodes watch a tube that has a deliverable job.
+//! - A waiter does not time out while it is skipped and a job is ready for it (ADR 0004).
 
 use std::collections::{BTreeSet, btree_map::Entry};
 
@@ -14,7 +27,7 @@ use crate::{
 };
 
 impl Machine {
-    /// Puts a session in line in each of `tubes`, first come first served.
+    /// Blocks the session, and appends it to the wait queue of each of `tubes`.
     pub(super) fn block(
         &mut self,
         session: SessionId,
@@ -27,7 +40,8 @@ impl Machine {
         self.enqueue_waiter(session, sequence, tubes, timeout_at, pull);
     }
 
-    /// [`Self::park`] with a given place in line, as an image has it.
+    /// Adds a waiter with the given sequence number, and sets its timers. Loading calls this directly, to restore the
+    /// stored position.
     pub(super) fn enqueue_waiter(
         &mut self,
         session: SessionId,
@@ -68,7 +82,8 @@ impl Machine {
         self.update_deadline_soon(session);
     }
 
-    /// Takes a session out of all its lines. `None` if it does not wait.
+    /// Removes the session from all wait queues and cancels its timers, without replying. Returns `None` if it was not
+    /// blocked.
     pub(super) fn unblock(&mut self, session: SessionId) -> Option<BlockedReserve> {
         if !self.is_blocked(session) {
             return None;
@@ -104,9 +119,10 @@ impl Machine {
         Some(blocked)
     }
 
-    /// The time of a wait is up. Beside a ready job `TIMED_OUT` would not be true: the wait was passed
-    /// over because its origin is suspended. Then it stays, and is looked at again a little later;
-    /// by then the origin is resumed and the wait served, or it has ended, or nothing is ready.
+    /// Handles the timeout of a blocked reserve.
+    ///
+    /// If the waiter was skipped because its node is suspended, and a job is ready for it, `TIMED_OUT` would be false.
+    /// The timeout is then postponed repeatedly, until the node is resumed, its incarnation ends, or no job is ready.
     pub(super) fn on_reserve_timeout(&mut self, session: SessionId, out: &mut Outcome) {
         if !self.is_skipped_waiter(session) {
             self.finish_blocked_reserve(session, CommandReply::TimedOut, out);
@@ -126,7 +142,7 @@ impl Machine {
         }
     }
 
-    /// Whether a job is ready for this wait that its suspended origin does not get.
+    /// Returns whether a job is ready for the waiter but is withheld, because its node is suspended.
     fn is_skipped_waiter(&self, session: SessionId) -> bool {
         let suspended = self
             .incarnations
@@ -138,8 +154,8 @@ impl Machine {
         suspended && blocked.is_some_and(|blocked| self.best_job(&blocked.tubes).is_some())
     }
 
-    /// Keeps the moment at which a session that waits while it holds gets `DEADLINE_SOON`: one
-    /// second before its earliest deadline, whatever the tube of that job (protocol 6.6).
+    /// Updates the `DEADLINE_SOON` timer of a blocked reserve. It is due one second before the session's earliest
+    /// deadline, whichever tube that job is in (protocol 6.6). A pull has no such timer.
     pub(super) fn update_deadline_soon(&mut self, session: SessionId) {
         let Some(state) = self.incarnations.get_mut(&session.incarnation) else {
             return;
@@ -166,15 +182,15 @@ impl Machine {
         blocked.deadline_soon_at = deadline_soon_at;
     }
 
-    /// Whether a hold of this session is in its last second.
+    /// Returns whether a reservation of the session is within the safety margin, the last second before its deadline.
     pub(super) fn is_deadline_soon(&self, session: SessionId) -> bool {
         self.session(session)
             .and_then(|session| session.deadlines.first())
             .is_some_and(|(deadline, _)| self.meta.now >= deadline_soon_time(*deadline))
     }
 
-    /// Hands out ready jobs of this tube while somebody waits for them: the best job to the first
-    /// waiter. Unless a pause has just ended that is one job at most.
+    /// Assigns the tube's deliverable jobs to its waiters, the most urgent job to the longest-waiting session, until no
+    /// job or no waiter is left.
     pub(super) fn dispatch(&mut self, tube: TubeId, out: &mut Outcome) {
         self.refresh_heads();
         while let Some((key, session)) = self.next_match(tube) {
@@ -183,8 +199,8 @@ impl Machine {
         }
     }
 
-    /// Hands out ready jobs to the waiters of an origin that was passed over until now: always the
-    /// best job that one of them waits for, to the first in line for it (protocol 6.2).
+    /// Assigns ready jobs to the waiters of an incarnation that was just resumed. Across all tubes that they watch, the
+    /// most urgent job is assigned first (protocol 6.2).
     pub(super) fn dispatch_to_incarnation(
         &mut self,
         incarnation: IncarnationId,
@@ -215,14 +231,14 @@ impl Machine {
         }
     }
 
-    /// The best job that this tube gives away, and who is first in line for it.
+    /// Returns the tube's next deliverable job and its first waiter, if it has both.
     fn next_match(&self, tube: TubeId) -> Option<(ReadyKey, SessionId)> {
         let tube = self.tubes.get(tube)?;
         Some((self.next_to_deliver(tube)?, self.first_waiter(&tube.name)?))
     }
 
-    /// Who has waited longest for this tube; the waiters of suspended origins are passed over,
-    /// because a dead node's waiters must not swallow jobs (design 6).
+    /// Returns the session that has waited longest for the tube. Waiters of suspended nodes are skipped, because jobs
+    /// assigned to a dead node would be stuck there (design 6).
     fn first_waiter(&self, name: &TubeName) -> Option<SessionId> {
         self.incarnations
             .iter()

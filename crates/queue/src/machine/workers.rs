@@ -1,5 +1,7 @@
-//! Who has a job (feature level 3). A beanstalkd session identifies itself once, so that a reserve stays small. A pull
-//! names its worker each time, because a lease outlives its session.
+//! Tracks which worker holds or waits for a job, from feature level 3.
+//!
+//! A beanstalkd session identifies its worker once, which keeps its reserve commands small. A pull names its worker
+//! every time, because a message lease outlives its session.
 
 use std::sync::Arc;
 
@@ -16,7 +18,8 @@ impl Machine {
         }
     }
 
-    /// Returns false if the origin is not open or the session had a worker.
+    /// Sets the session's worker. Returns `false` if the incarnation is not open, or if this replaced an earlier
+    /// worker.
     pub(super) fn set_worker(&mut self, session: SessionId, worker: Arc<WorkerInfo>) -> bool {
         self.incarnations
             .get_mut(&session.incarnation)
@@ -43,7 +46,8 @@ impl Machine {
         self.remove_session_if_idle(session);
     }
 
-    /// Names the worker of a hold that has just begun. A delivery is never refused for lack of memory for this.
+    /// Records the worker of a reservation that has just begun or was orphaned. If memory is short, the worker is
+    /// omitted, so that the delivery need not be refused.
     pub(super) fn set_pull_worker(&mut self, job: JobId, worker: Option<&Arc<WorkerInfo>>) {
         if let Some(worker) =
             worker.filter(|_| self.at_level_3() && self.has_memory_for_pull_worker())
@@ -59,7 +63,7 @@ impl Machine {
         }
     }
 
-    /// The worker that holds a job, if it is known.
+    /// Returns the worker that holds the job, if it is known.
     pub fn worker_of(&self, job: JobId) -> Option<&Arc<WorkerInfo>> {
         let session_worker = || {
             self.session(self.reservations.get(&job)?.holder)?
@@ -69,8 +73,8 @@ impl Machine {
         self.pull_workers.get(&job).or_else(session_worker)
     }
 
-    /// The sessions from `from` on that hold, wait or have identified themselves: each with its worker, if that is
-    /// known, and the tubes for which it waits.
+    /// Returns the sessions with an ID of at least `from` that have reservations, are blocked, or have identified their
+    /// worker. Each comes with its worker, if that is known, and the tubes on which it is blocked.
     pub fn sessions_from(
         &self,
         from: SessionId,

@@ -1,3 +1,5 @@
+//! The commands of managed queues. "Level" refers to the feature level that a field or variant requires.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -6,82 +8,79 @@ use trellis_types::{JobId, Priority, Seconds, TubeName};
 use super::{DeadLetterReason, DocumentKind, Policy};
 use crate::WorkerInfo;
 
-/// Makes a tube a queue, or gives a queue another policy.
+/// Creates a queue, converts a tube to one, or replaces a queue's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetQueue {
-    /// Which. A tube that does not exist is made.
+    /// The tube is created if it does not exist.
     pub tube: TubeName,
-    /// The version that it must have: 0 if it must be no queue yet, `None` if it does not matter.
+    /// The expected current version, or 0 if the queue must not exist yet. `None` skips the check.
     pub version: Option<u64>,
-    /// All of it.
+    /// The complete new policy.
     pub policy: Policy,
-    /// A random number; what is drawn in this queue is drawn with it. Kept from the first time.
+    /// A random value for [`QueueConfig::salt`](super::QueueConfig::salt). An existing queue keeps its own.
     pub salt: u64,
-    /// What the doors note about it. Opaque here.
+    /// See [`QueueConfig::annotations`](super::QueueConfig::annotations).
     pub annotations: Bytes,
 }
 
-/// Makes a queue a plain tube again.
+/// Deletes a queue. Its tube remains as a plain tube if it is still in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DropQueue {
-    /// Which.
     pub tube: TubeName,
-    /// The version that it must have; `None` if it does not matter.
+    /// The expected current version. `None` skips the check.
     pub version: Option<u64>,
-    /// Deletes its messages, too (level 3). Without it the queue must be empty.
+    /// If set, the queue's messages are deleted too (level 3). Otherwise the queue must be empty.
     pub purge: Option<Purge>,
 }
 
 /// The condition under which a queue is deleted with its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Purge {
-    /// The value that [`Totals::arrivals`](super::Totals::arrivals) must still have, so that no message is
-    /// deleted that the operator has not seen. `None` deletes unconditionally.
+    /// The value that [`Totals::arrivals`](super::Totals::arrivals) must still have, so that no message is deleted that
+    /// arrived after the operator confirmed. `None` deletes unconditionally.
     pub arrivals: Option<u64>,
 }
 
-/// Puts messages into a queue. Each is taken or refused by itself, except that from level 4 a refusal also applies
-/// to the later messages of an ordered key.
+/// Adds messages to a queue. Each is accepted or refused individually, except that from level 4 a refusal also applies
+/// to the later messages of the same ordered key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendCommand {
-    /// Into which queue.
     pub tube: TubeName,
-    /// By which a repeated request is known.
+    /// Lets the state machine recognize a retry of this request.
     pub idempotency_key: Option<IdempotencyKey>,
-    /// In their order.
     pub messages: Vec<Message>,
 }
 
-/// A new message.
+/// A message to be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Its content.
     pub body: Bytes,
-    /// Its urgency.
+    /// Lower values are delivered first.
     pub priority: Priority,
-    /// Milliseconds that it stays delayed.
+    /// How long the message is delayed before it becomes ready.
     pub delay_ms: u64,
-    /// Its place among those of equal priority.
+    /// The position among messages of equal priority.
     pub position: QueuePosition,
-    /// Whose turn it is part of.
+    /// Messages with the same key form a message group, to which the queue's per-key policy applies.
     pub key: Option<String>,
-    /// For people and filters; ascending, each name once.
+    /// Name-value pairs for finding the message. They are sorted by name, and each name occurs once.
     pub labels: Vec<(String, String)>,
-    /// By which a second one of the same is known.
+    /// If set, the queue ignores this message when it repeats a remembered deduplication ID.
     pub dedup: Option<Dedup>,
-    /// The state that it had in a backup (level 3).
+    /// The state to restore, if the message is imported from a backup (level 3).
     pub imported: Option<Box<ImportedState>>,
-    /// The length of the metadata at the end of `body`. It is stored with the body, but is not delivered as part of it
-    /// (level 3).
+    /// The length of the *trailer*: metadata at the end of `body` that is stored with it, but is not delivered as part
+    /// of it (level 3).
     pub trailer_bytes: u32,
-    /// Delays it until the delayed messages of its key are due, so that it cannot overtake them (level 3).
+    /// Delays the message until the key's previous delayed message is due, so that it cannot overtake that one (level
+    /// 3).
     pub keeps_key_order: bool,
-    /// Its own time to run; `None` follows the queue's processing timeout (level 4).
+    /// The message's own time to run (level 4). `None` uses the queue's processing timeout.
     pub ttr: Option<Seconds>,
 }
 
 impl Message {
-    /// The feature level that it requires.
+    /// Returns the feature level that sending this message requires.
     pub fn level(&self) -> u32 {
         if self.ttr.is_some() {
             return crate::LEVEL_4;
@@ -103,127 +102,124 @@ impl Message {
 /// The state of a message that is imported from a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportedState {
-    /// Failures that count against its retries.
+    /// The number of failures that count toward `max_retries`.
     pub failures: u32,
-    /// The error of the last failure.
+    /// The error of the last failure, or an empty string.
     pub error: String,
-    /// Deliveries so far. A delayed message that has had one blocks its ordered key.
+    /// The number of deliveries so far. A delayed message that has been delivered before blocks its ordered key.
     pub attempts: u32,
-    /// Whether it is buried.
     pub buried: bool,
-    /// Its own time to run; `None` follows the queue's processing timeout.
+    /// The message's own time to run. `None` uses the queue's processing timeout.
     pub timeout: Option<Seconds>,
-    /// Where it died, if it is a dead letter.
+    /// Set if the message is a dead letter.
     pub dead_letter: Option<ImportedDeadLetter>,
 }
 
-/// The origin of an imported dead letter.
+/// The dead-letter details of an imported message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportedDeadLetter {
     /// The source queue, which need not exist yet.
     pub queue: TubeName,
-    /// Why it died.
     pub reason: DeadLetterReason,
-    /// Milliseconds since then.
+    /// The time since the message became a dead letter.
     pub age_ms: u64,
-    /// Its failures at that time.
+    /// The failure count when the message became a dead letter.
     pub failures: u32,
 }
 
-/// A place among messages of equal priority; the smallest is served first.
+/// Where a sent or released message is placed among the messages of equal priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum QueuePosition {
-    /// By its id; a message that returns gets its old place.
+    /// A new message is placed in order of arrival. A released message keeps its position.
     #[default]
     Default,
-    /// Behind all that are there.
+    /// Behind the other messages, except those placed with `Front`.
     Back,
-    /// Before all that were placed so, newest first. Behind every other: only for a priority that has
-    /// nothing else.
+    /// Ahead of earlier `Front` messages, but behind all others. It therefore acts as the front only in a priority that
+    /// is used for nothing else.
     Front,
 }
 
-/// By which a second message of the same is known.
+/// A message's deduplication settings. While its ID is remembered, the queue ignores later messages with the same ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dedup {
-    /// Of what the sender called it.
+    /// The hash of the deduplication ID that the sender chose.
     pub hash: [u64; 2],
-    /// How long that is remembered.
     pub mode: DedupMode,
-    /// The same in milliseconds, for [`DedupMode::Window`] and [`DedupMode::FullWindow`].
+    /// How long the ID is remembered in the modes [`DedupMode::Window`] and [`DedupMode::FullWindow`].
     pub window_ms: u64,
 }
 
-/// How long a message is remembered as there. Never after it was buried, dead, dropped, deleted or
-/// moved.
+/// How long a deduplication ID is remembered. Except with `FullWindow`, it is also forgotten when the message is
+/// buried, dead-lettered, dropped, deleted or moved, or when it expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DedupMode {
-    /// For a time.
+    /// For `window_ms` after the send, even if the message is acknowledged sooner.
     Window,
-    /// Until it is delivered first.
+    /// Until the message is first delivered.
     UntilStarted,
-    /// Until it is done.
+    /// Until the message is acknowledged.
     UntilDone,
-    /// For a time, even if it dies or is moved, unless an operator deletes it (level 3).
+    /// For `window_ms` after the send, even if the message is dead-lettered or moved. Only a deletion ends the window
+    /// early (level 3).
     FullWindow,
 }
 
-/// By which a repeated request is known.
+/// Identifies a request, so that a retry returns the original result instead of taking effect again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
-    /// Of who asks, and what he calls it.
+    /// The hash of the key that the client chose. It is the same for all callers.
     pub hash: [u64; 2],
-    /// The hash of the key together with the caller's identity. It replaces `hash` from feature level 3.
+    /// The hash of the key together with the caller's identity. From level 3 it replaces `hash`, unless a record
+    /// already exists under `hash`.
     pub scoped_hash: Option<[u64; 2]>,
-    /// Of what is asked: the same name must mean the same.
+    /// A hash of the request's content. Reusing a key with a different fingerprint fails with `KeyReused`.
     pub fingerprint: u64,
 }
 
-/// Takes messages, or waits for some.
+/// Delivers ready messages from a queue, or waits until there are some.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PullCommand {
-    /// From which queue.
     pub tube: TubeName,
-    /// At most so many.
+    /// The maximum number of messages to deliver. 0 is treated as 1.
     pub messages_max: u32,
-    /// Bodies of so many bytes together; one message always comes.
+    /// The maximum total size of the bodies. The first message is delivered whatever its size.
     pub bytes_max: u64,
-    /// How long each may be kept; `None`: as long as the message says.
+    /// The visibility timeout. `None` uses each message's time to run or the queue's processing timeout.
     pub timeout: Option<Seconds>,
-    /// How long to wait for the first; `None` is without end.
+    /// How long to wait for the first message. `None` waits indefinitely.
     pub wait: Option<Seconds>,
-    /// Whether the messages are leased: then only a settlement or time ends that, never the end of a
-    /// connection or a node. Else the session holds them.
+    /// Whether the messages are leased instead of reserved by the session. A lease survives the loss of the connection
+    /// or the node, and lasts until it is settled or times out.
     pub lease: bool,
-    /// By which a repeated request is known.
+    /// Lets the state machine recognize a retry of this request.
     pub idempotency_key: Option<IdempotencyKey>,
-    /// Takes this message out of turn, if the queue's limits and its key allow it, and never waits (level 3).
+    /// Delivers only this message, ahead of its turn, if the queue's limits and the message's key allow it. Such a pull
+    /// never waits (level 3).
     pub only_message: Option<JobId>,
-    /// Takes consecutive messages of an ordered key together (level 3).
+    /// Delivers consecutive messages of an ordered key together, instead of one at a time (level 3).
     pub consecutive: bool,
-    /// Who pulls. Ignored below level 3.
+    /// The worker that pulls. Ignored below level 3.
     pub worker: Option<Arc<WorkerInfo>>,
 }
 
-/// Says what became of messages. Whoever names the newest attempt is heard.
+/// Reports the outcome of deliveries. Any session can settle a message, but only with its latest attempt number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettleCommand {
-    /// Of which queue. A message that died from there is reached, too.
+    /// The queue that delivered the messages. Its dead letters in other queues can be acknowledged too.
     pub tube: TubeName,
-    /// One after the other.
+    /// The settlements are applied in order.
     pub items: Vec<Settlement>,
 }
 
-/// What became of one message.
+/// The outcome that a worker reports for one delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settlement {
-    /// Which.
     pub job: JobId,
-    /// Which delivery of it.
+    /// The attempt number of the delivery.
     pub attempt: u32,
-    /// How it ended.
     pub disposition: Disposition,
-    /// For history, if the delivery was a webhook.
+    /// The webhook's result, which is recorded in message history.
     pub response: Option<WebhookResponse>,
 }
 
@@ -232,105 +228,105 @@ pub struct Settlement {
 pub struct WebhookResponse {
     /// The HTTP status, if the receiver responded.
     pub status: Option<u16>,
-    /// The error of a request that does not count as a failure of the message.
+    /// The error to record in history if the message is released, so that the request does not count as a failure.
     pub error: String,
 }
 
-/// How a delivery ended.
+/// What a settlement does with its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Disposition {
-    /// The work is done.
+    /// Removes the message as completed.
     Ack,
-    /// It failed: the message is tried again later, or dies.
+    /// Counts a failure. The message is retried later, or is dead if it has exhausted its retries.
     Fail {
-        /// Milliseconds that it stays away at least.
+        /// The minimum delay before the retry. A longer backoff takes precedence.
         delay_ms: u64,
-        /// Why, in the worker's words.
+        /// The worker's description of the failure.
         error: String,
     },
-    /// It was not tried: that is no failure.
+    /// Returns the message to the queue without counting a failure.
     Release {
-        /// Milliseconds that it stays delayed.
+        /// How long the message is delayed before it becomes ready.
         delay_ms: u64,
-        /// Its place.
+        /// Ignored from level 3 for a message of an ordered key, which keeps its position.
         position: QueuePosition,
-        /// Its new urgency; `None` leaves it.
+        /// The new priority. `None` keeps the current one.
         priority: Option<Priority>,
     },
-    /// It goes on: so many seconds from now.
+    /// Sets the delivery's deadline to this many seconds from now, at most 12 hours. 0 uses the lease's original
+    /// length.
     Extend(Seconds),
-    /// It will never succeed.
+    /// Skips the remaining retries, so that the message is dead-lettered, buried or dropped at once.
     Reject {
-        /// Why, in the worker's words.
+        /// The worker's reason for the rejection.
         error: String,
     },
 }
 
-/// Does something to many messages, or plain jobs. Looks at each again: one that is held, or is not as
-/// it was when it was chosen, is left alone.
+/// Applies one operation to many messages, or to jobs of a plain tube.
+///
+/// The state machine skips a message that no longer matches `phase` or `cutoff`. It also skips messages in flight,
+/// unless a deletion includes them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BulkCommand {
-    /// Of which tube. Messages that died from there are reached, too.
+    /// The queue or tube. The command also applies to its dead letters in other queues.
     pub tube: TubeName,
-    /// Which.
     pub jobs: Vec<JobId>,
-    /// In which phase they must be; `None` if it does not matter.
+    /// The phase in which a message must still be. `None` accepts any phase.
     pub phase: Option<Phase>,
-    /// When they were chosen.
+    /// The point at which the messages were selected.
     pub cutoff: Cutoff,
-    /// What to do.
     pub action: BulkOperation,
 }
 
-/// What is done to each.
+/// What a [`BulkCommand`] does to each message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BulkOperation {
-    /// It is gone; also a held one if `held`.
     Delete {
-        /// Whether somebody's work may be cut off.
+        /// Whether messages that workers are processing are deleted too.
         include_in_flight: bool,
     },
-    /// It is ready, as if it had never failed.
+    /// Makes the message ready and resets its failure count. A dead letter in another queue returns to the command's
+    /// queue.
     Retry,
-    /// A dead one returns to where it died.
+    /// Returns a dead letter to its source queue.
     Redrive,
-    /// It goes behind all that are in that tube.
+    /// Moves the message to the back of the named queue or tube.
     Move(TubeName),
 }
 
-/// The moment of a choice: what was sent, buried or moved later was not meant.
+/// The point in the log at which messages were selected. A bulk command skips messages that were sent, buried or moved
+/// later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cutoff {
-    /// Ids from this one on were not there.
+    /// The next job ID at that point. Messages with this ID or a higher one did not exist yet.
     pub next_job: u64,
-    /// Burials and arrivals from this number on had not happened.
+    /// The next sequence number at that point. Burials and arrivals with this number or a higher one happened later.
     pub next_sequence: u64,
 }
 
-/// Where a message is in its life, as people choose by it.
+/// The state of a message, as used in listings and selections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// May be delivered.
+    /// Due, and waiting for a worker.
     Ready,
-    /// Will be ready later.
+    /// Waiting for a delay or a retry backoff to end.
     Delayed,
-    /// With a worker.
+    /// Leased or reserved by a worker.
     InFlight,
-    /// Laid aside, or in the dead-letter queue.
+    /// Buried or, from the point of view of its source queue, moved to a dead-letter queue.
     Dead,
 }
 
-/// Replaces a document, if it is still the one that the writer knows.
+/// Creates, replaces or removes a document, by compare-and-swap on its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplaceDocument {
-    /// What it is.
     pub kind: DocumentKind,
-    /// What it is called.
     pub name: String,
-    /// The version that it must have; 0 if it must not exist.
+    /// The expected current version, or 0 if the document must not exist.
     pub version: u64,
-    /// Its new content; `None` removes it.
+    /// The new content. `None` removes the document.
     pub value: Option<Bytes>,
-    /// A message that is sent in the same step. If it is refused nothing changes.
+    /// A message to send atomically with the write. If the message is refused, the document is not changed.
     pub send: Option<SendCommand>,
 }

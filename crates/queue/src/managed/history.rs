@@ -1,4 +1,5 @@
-//! Message history (docs/adr/0019). In code it is the *archive*, because [`History`](super::History) names statistics.
+//! The records and segments of message history (ADR 0019). History shows what happened to finished messages and to
+//! their attempts.
 
 use std::sync::Arc;
 
@@ -6,31 +7,29 @@ use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName};
 
 use crate::{TubeId, WorkerInfo};
 
-/// The end of a delivery, the end of a message's stay in a queue, or both.
+/// Records that a delivery has ended, that a message has left a queue, or both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryRecord {
-    /// The message.
     pub job: JobId,
-    /// When it happened.
+    /// The cluster time of the event.
     pub at: Timestamp,
     /// The delivery that ended.
     pub attempt: Option<Attempt>,
-    /// The message as it left the queue.
+    /// The message's state when it left the queue.
     pub exit: Option<MessageExit>,
 }
 
 /// A delivery that has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// Counts the deliveries of the message from 1.
+    /// The attempt number, which counts the message's deliveries from 1.
     pub number: u32,
-    /// When it began.
+    /// When the delivery began, or 0 if that is unknown.
     pub started: Timestamp,
-    /// Who had the message, if that is known.
+    /// The worker that had the message, if it is known.
     pub worker: Option<Arc<WorkerInfo>>,
-    /// How it ended.
     pub outcome: AttemptOutcome,
-    /// The error, if one was reported.
+    /// The reported error, or an empty string.
     pub error: String,
     /// The status with which a webhook receiver responded.
     pub http_status: Option<u16>,
@@ -53,40 +52,36 @@ pub enum AttemptOutcome {
     TimedOut = 6,
     /// The worker's connection broke.
     Disconnected = 7,
-    /// A fault of the cluster ended it.
+    /// A cluster fault ended the delivery, so it did not count as a failure.
     Interrupted = 8,
     /// The message never reached the worker.
     Undelivered = 9,
-    /// An operator deleted the message.
+    /// The message was deleted while it was in flight.
     Cancelled = 10,
 }
 
-/// A message as it left a queue.
+/// The state of a message when it left a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageExit {
-    /// How it left.
     pub reason: ExitReason,
-    /// When it was sent.
+    /// When the message was sent.
     pub created: Timestamp,
-    /// Its priority.
     pub priority: Priority,
-    /// Its own time to run; 0 if it followed the queue's processing timeout, or left below level 4.
+    /// The message's own time to run. 0 if it used the queue's processing timeout, or left below feature level 4.
     pub ttr: Seconds,
-    /// Its deliveries so far.
+    /// The number of deliveries so far, including those in earlier queues.
     pub attempts: u32,
-    /// Its failures in this queue.
+    /// The number of failures in this queue.
     pub failures: u32,
-    /// The error of its last failure.
+    /// The error of the last failure or rejection, or an empty string.
     pub error: String,
-    /// Its key.
     pub key: Option<String>,
-    /// Its labels.
     pub labels: Vec<(String, String)>,
-    /// The length of its stored body, including the trailer.
+    /// The length of the stored body, including the trailer.
     pub body_bytes: u32,
     /// See [`Message::trailer_bytes`](super::Message::trailer_bytes).
     pub trailer_bytes: u32,
-    /// Whether the body is stored with the record.
+    /// Whether the store keeps a copy of the body with the record.
     pub keeps_body: bool,
 }
 
@@ -95,71 +90,69 @@ pub struct MessageExit {
 pub enum ExitReason {
     /// A worker acknowledged it.
     Done,
-    /// It failed for the last time and was discarded.
+    /// It exhausted its retries or was rejected, and the policy discarded it.
     Dropped,
     /// It exceeded the retention period.
     Expired,
-    /// An operator deleted it.
+    /// It was deleted without an acknowledgement.
     Deleted,
-    /// It went to this queue or tube.
+    /// It moved to the named queue or tube, by a bulk command or as a dead letter.
     Moved(TubeName),
 }
 
-/// A record and where it is stored.
+/// A history record with the location at which the store writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentRecord {
-    /// The number of its segment.
+    /// The segment's number.
     pub segment: u64,
-    /// Its position in that segment, from 0.
+    /// The record's index within the segment, starting at 0.
     pub position: u64,
-    /// The record.
     pub record: HistoryRecord,
 }
 
-/// Describes a run of one queue's records, which are deleted together.
+/// A summary of consecutive history records of one queue, which are deleted together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistorySegment {
     /// The time of the first record.
     pub first_at: Timestamp,
     /// The time of the last record.
     pub last_at: Timestamp,
-    /// The lowest message ID.
+    /// The lowest message ID among the records.
     pub lowest_job: u64,
-    /// The highest message ID.
+    /// The highest message ID among the records.
     pub highest_job: u64,
     /// The number of records.
     pub records: u64,
-    /// Their size, with bodies.
+    /// The estimated size of the records, including the bodies that are kept.
     pub bytes: u64,
-    /// The sum of their fingerprints, which makes them part of the digest.
+    /// The sum of the records' fingerprints, through which the state digest covers the records.
     pub hash: u64,
 }
 
 impl HistorySegment {
-    /// Whether it can have records of this message.
+    /// Returns whether the segment's ID range includes the message, so that it may contain records of it.
     pub fn covers(&self, job: JobId) -> bool {
         (self.lowest_job..=self.highest_job).contains(&job.0)
     }
 }
 
-/// The row of a segment.
+/// The stored form of a [`HistorySegment`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistorySegmentRow {
-    /// Its queue.
+    /// The queue that the segment belongs to.
     pub tube: TubeId,
-    /// Ascending over all queues, and never reused.
+    /// Segment numbers increase across all queues, and are never reused.
     pub number: u64,
-    /// The rest.
     pub segment: HistorySegment,
 }
 
-/// What a queue has kept.
+/// The size and completeness of a queue's message history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryView {
-    /// Everything that happened after this time is recorded.
+    /// All events after this time are recorded. Earlier ones may be missing.
     pub complete_since: Timestamp,
-    /// The size of the records.
+    /// The estimated size of the records.
     pub bytes: u64,
-    /// Whether nothing is recorded now, for lack of disk space.
+    /// Whether recording is suspended for lack of disk space.
     pub is_suspended: bool,
 }

@@ -1,5 +1,6 @@
-//! What is known of a managed queue, a tube with a [`Policy`]: what may be asked of it, what is
-//! answered, and what lies in its rows. What happens stands in `machine/managed`.
+//! The public types of managed queues: commands, replies, stored rows and views.
+//!
+//! A managed queue is a tube with a [`Policy`]. The [`Machine`](crate::Machine) implements its behavior. See design 16.
 
 mod command;
 mod history;

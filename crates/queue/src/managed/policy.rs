@@ -1,78 +1,80 @@
+//! The policy of a managed queue: retries, dead-lettering, limits and history.
+
 use trellis_types::{Seconds, TubeName};
 
-/// The settings of a queue: what makes a tube one. Whoever sends a command has filled in every
-/// default, so that apply reads nothing but this.
+/// The settings that make a tube a managed queue. The sender of a command fills in the defaults, so that `apply` does
+/// not depend on those of a release.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Failures that are forgiven; `None` is without end.
+    /// The maximum number of retries after the first attempt. `None` is unlimited.
     pub max_retries: Option<u32>,
-    /// How long a message stays away after its first failure. Doubles with each further one.
+    /// The backoff after the first failure. It doubles with each further failure.
     pub retry_delay: Seconds,
-    /// The longest that this becomes.
+    /// The maximum backoff, before jitter is applied.
     pub retry_delay_max: Seconds,
-    /// Where messages go that failed too often.
+    /// The queue that receives messages that exhaust their retries or are rejected.
     pub dead_letter_queue: Option<TubeName>,
-    /// What becomes of them without such a queue. `None` in a command: what the queue has, else what
-    /// fits the tube ([`Exhausted`]). Never `None` in a row.
+    /// What happens to such messages if there is no dead-letter queue.
+    ///
+    /// In a command, `None` keeps the queue's current value or, for a new queue, chooses one as described at
+    /// [`ExhaustedAction`]. A stored policy always has a value.
     pub exhausted: Option<ExhaustedAction>,
-    /// Time to run of a message that does not bring its own.
+    /// The visibility timeout of messages that have no time to run of their own.
     pub processing_timeout: Seconds,
-    /// How old a message may become without being delivered.
+    /// A message that is not in flight is discarded this long after it first became due in the queue.
     pub retention: Option<Seconds>,
-    /// Most messages in it.
+    /// The maximum number of messages in the queue, in any state.
     pub messages_max: Option<u64>,
-    /// Most bytes of bodies in it.
+    /// The maximum total size of the bodies in the queue.
     pub bytes_max: Option<u64>,
-    /// Most operations on one day of cluster time; beyond them nothing can be sent.
+    /// The quota of metered operations per day of cluster time. Exceeding it blocks only sends and puts.
     pub operations_per_day: Option<u64>,
-    /// Most messages in flight.
+    /// The maximum number of messages in flight.
     pub concurrency: Option<u32>,
-    /// How quickly messages may start.
+    /// The delivery rate limit.
     pub rate: Option<Rate>,
-    /// What holds for the messages of each key.
     pub per_key: PerKeyPolicy,
-    /// Whether nothing can be sent.
+    /// Whether the queue refuses new messages. It still accepts dead letters.
     pub closed: bool,
-    /// How long finished messages and attempts are kept (level 3).
+    /// How long message history keeps finished messages and attempts (level 3). `None` disables history.
     pub history: Option<Seconds>,
-    /// The size limit of that history; `None` is the default (level 3).
+    /// The size limit of the queue's history (level 3). `None` uses the default.
     pub history_bytes: Option<u64>,
 }
 
-/// What becomes of a message that failed too often and has no dead-letter queue to go to.
+/// What happens to a message that exhausts its retries or is rejected, if its queue has no dead-letter queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExhaustedAction {
-    /// It is laid aside. Chosen for a tube that took jobs before it had a policy: it must not begin to
-    /// lose them.
+    /// The message is buried. This is the default for a converted tube that has had jobs, so that the conversion loses
+    /// none.
     Bury,
-    /// It is gone, and counted.
+    /// The message is discarded and counted. This is the default for other new queues.
     Drop,
 }
 
-/// So many starts in so many seconds, on average.
+/// A token-bucket rate limit, which on average allows `deliveries` deliveries in each period of length `per`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    /// How many.
     pub deliveries: u32,
-    /// In how many seconds.
     pub per: Seconds,
-    /// How many may start at once after a rest.
+    /// The bucket's capacity: how many deliveries may start at once after an idle period.
     pub burst: u32,
 }
 
-/// What holds for the messages of each key (a *message group* as in SQS FIFO).
+/// The rules for the messages that share a key. They form a *message group*, as in SQS FIFO queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PerKeyPolicy {
-    /// Most of them in flight.
+    /// The maximum number of messages in flight per key. Ignored if `ordered` is set.
     pub concurrency: Option<u32>,
-    /// One at a time, and the next one only when the one before is done or dead.
+    /// Delivers a key's messages one at a time. A message that has failed blocks its key until it is acknowledged or
+    /// dead.
     pub ordered: bool,
-    /// Keys take turns, however many messages each has.
+    /// Serves the keys round-robin, regardless of how many messages each has.
     pub fair: bool,
 }
 
 impl PerKeyPolicy {
-    /// How many of one key may be in flight.
+    /// Returns how many messages of one key may be in flight.
     pub fn in_flight_max(&self) -> u32 {
         match self.ordered {
             true => 1,
@@ -82,14 +84,14 @@ impl PerKeyPolicy {
 }
 
 impl Policy {
-    /// Whether a message is discarded when it has failed too often.
+    /// Returns whether a message can exhaust its retries, and is then discarded.
     pub fn drops_exhausted(&self) -> bool {
         self.max_retries.is_some()
             && self.dead_letter_queue.is_none()
             && self.exhausted == Some(ExhaustedAction::Drop)
     }
 
-    /// The feature level that these settings require.
+    /// Returns the feature level that these settings require.
     pub fn level(&self) -> u32 {
         match self.history.is_some() || self.history_bytes.is_some() {
             true => crate::LEVEL_3,
@@ -99,7 +101,7 @@ impl Policy {
 }
 
 impl Default for Policy {
-    /// That of a queue about which nothing was said.
+    /// Returns the policy of a queue that is created without any settings.
     fn default() -> Self {
         Self {
             max_retries: Some(3),

@@ -1,102 +1,104 @@
+//! Replies to the commands of managed queues.
+
 use trellis_types::JobId;
 
-/// What a managed queue answers.
+/// The reply to a managed-queue command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ManagedReply {
-    /// The queue has this version.
+    /// The queue was created or updated.
     QueueSet {
-        /// A new one, unless nothing had to change.
+        /// The queue's version, which is new unless the command changed nothing.
         version: u64,
     },
-    /// The queue is deleted, or will be when its messages are (`DropQueue`).
+    /// The queue has been deleted, or will be as soon as its messages are.
     QueueDropped,
-    /// For each message, in order.
+    /// The outcome for each message, in request order.
     Sent(Vec<SendOutcome>),
-    /// What is delivered; perhaps nothing.
+    /// The delivered messages. The list is empty if none was available.
     Pulled(Vec<PulledMessage>),
-    /// For each settlement, in order.
+    /// The outcome for each settlement, in request order.
     Settled(Vec<SettleOutcome>),
-    /// So many messages were changed.
+    /// The number of messages that a bulk command changed.
     BulkApplied(u32),
-    /// The document has this version; 0 if it is gone.
+    /// The document was written or removed.
     DocumentReplaced {
-        /// A new one.
+        /// The new version, or 0 if the document was removed.
         version: u64,
-        /// What became of the message that went with it.
+        /// The outcome for the message that was sent with the write, if there was one.
         sent: Option<SendOutcome>,
     },
-    /// Nothing was done.
+    /// The command had no effect.
     Refused(QueueError),
 }
 
-/// Why something was not done.
+/// Why a command, or one message of a send, was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum QueueError {
-    /// There is no such queue.
+    /// The queue does not exist.
     NoQueue,
-    /// It has another version: this one, 0 if there is none.
+    /// The expected version did not match. Contains the current version, or 0 if the queue or document does not exist.
     Conflict(u64),
-    /// The dead-letter queue does not exist.
+    /// The dead-letter queue does not exist or is being deleted.
     NoDeadLetterQueue,
-    /// The dead-letter queue leads back here.
+    /// The chain of dead-letter queues would lead back to this queue.
     DeadLetterLoop,
-    /// It has messages.
+    /// The queue has messages, and the command either does not purge them or was prepared before some of them arrived.
     NotEmpty,
-    /// It is the dead-letter queue of others.
+    /// Another queue uses this one as its dead-letter queue.
     InUse,
-    /// It is being deleted.
+    /// The queue is being deleted.
     Deleting,
-    /// There are as many queues, tubes or documents as may be.
+    /// The limit on the number of queues, tubes or documents has been reached.
     TooMany,
-    /// The queue has as many messages or bytes as it may have.
+    /// The queue's limit on messages or bytes would be exceeded.
     QueueFull,
-    /// The queue takes nothing.
+    /// The queue is closed to new messages.
     Closed,
-    /// The queue has had as many operations today as it may have.
+    /// The queue's daily quota of operations would be exceeded.
     OperationsLimit,
-    /// The cluster is short of memory for more than the message itself.
+    /// The memory limit for replicated state would be exceeded. A message without a key, labels or deduplication ID
+    /// usually gets `StorageLow` instead.
     MemoryFull,
-    /// The cluster is short of room for messages.
+    /// The cluster has reached its limit on jobs, body bytes or memory, or is low on disk space.
     StorageLow,
-    /// The same request name stood for another request.
+    /// The idempotency key was already used for a different request.
     KeyReused,
-    /// Another group owns this tube: a node of that one is to be asked.
+    /// Another Raft group owns the tube, so the request must go to a node of that group.
     WrongGroup,
 }
 
-/// What became of a message that was sent.
+/// The outcome of sending one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendOutcome {
-    /// It is there.
+    /// The message was accepted with this ID, by this request or by an earlier one with the same idempotency key.
     New(JobId),
-    /// This one is there already.
+    /// The message was ignored, because the message with this ID had the same deduplication ID.
     Duplicate(JobId),
-    /// It is not.
     Refused(QueueError),
 }
 
-/// A message that is delivered.
+/// A message that a pull has delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PulledMessage {
-    /// Which.
     pub job: JobId,
-    /// Which delivery of it: with the id, the name of the lease.
+    /// The attempt number of this delivery. Together with the message ID, it forms the lease ID.
     pub attempt: u32,
-    /// The body's length.
+    /// The length of the stored body, including the trailer.
     pub body_bytes: u32,
-    /// Whether an earlier answer to the same request had it.
+    /// Whether an earlier pull with the same idempotency key began this delivery.
     pub replayed: bool,
 }
 
-/// What became of a settlement.
+/// The outcome of one settlement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettleOutcome {
-    /// It took effect.
+    /// The settlement took effect.
     Applied,
-    /// The work was done after the delivery had ended; it is not done again.
+    /// The acknowledgement arrived after the delivery had ended. The message was removed anyway, so that it is not
+    /// processed again.
     Late,
-    /// The delivery had ended. This is the newest attempt.
+    /// The delivery had already ended, and nothing changed. Contains the message's latest attempt number.
     Stale(u32),
-    /// There is no such message in this queue (any more).
+    /// The queue has no such message, or never granted that attempt.
     Unknown,
 }

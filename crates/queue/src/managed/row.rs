@@ -1,5 +1,5 @@
-//! What of managed queues lies in rows. Each is the whole of its thing, so the machine keeps the same
-//! types in memory.
+//! The stored state of managed queues. The state machine keeps most of these types in memory as they are, and a row
+//! pairs one of them with its key.
 
 use std::sync::Arc;
 
@@ -9,112 +9,116 @@ use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName};
 use super::{DedupMode, Policy};
 use crate::{TubeId, WorkerInfo};
 
-/// A queue's settings.
+/// The stored form of a queue's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueRow {
-    /// Its tube.
     pub tube: TubeId,
-    /// The rest.
     pub config: QueueConfig,
 }
 
-/// What makes a tube a queue.
+/// The configuration that makes a tube a managed queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueConfig {
-    /// Another one after each change.
+    /// Increases whenever a command changes the policy or the annotations. Commands can use it for compare-and-swap.
     pub version: u64,
-    /// What is drawn in this queue is drawn with it.
+    /// A random value that seeds the backoff jitter and is mixed into the keys of deduplication records.
     pub salt: u64,
-    /// Its settings.
     pub policy: Policy,
-    /// What the doors note about it.
+    /// Settings that higher layers store with the queue, such as its consumer and SQS attributes. They are JSON, which
+    /// `apply` does not parse.
     pub annotations: Bytes,
-    /// Its messages are being deleted; the queue goes with the last one.
+    /// Whether the queue's messages are being deleted. The queue is removed after the last one.
     pub deleting: bool,
 }
 
 impl QueueConfig {
-    /// Whether its notes say more than SQS settings, which come after the consumer. `apply` does not depend on it.
+    /// Returns false if the annotations are empty or start with the SQS settings, which are serialized after any
+    /// consumer.
+    ///
+    /// This is a cheap filter for the tasks that look for consumers. The outcome of `apply` does not depend on it.
     pub fn may_have_consumer(&self) -> bool {
         !self.annotations.is_empty() && !self.annotations.starts_with(br#"{"sqs":"#)
     }
 }
 
-/// What a queue counts.
+/// The stored form of a queue's counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CountersRow {
-    /// Its tube.
     pub tube: TubeId,
-    /// The rest.
     pub counters: Counters,
 }
 
-/// What changes with every message.
+/// The part of a queue's state that changes as messages pass through it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Since the queue was made.
+    /// The totals since the queue was created.
     pub totals: Totals,
-    /// The last order number that was given out.
+    /// The last order number that the queue allocated. Order numbers sort the messages of equal priority.
     pub last_order: u64,
-    /// How quickly messages started lately.
+    /// The state of the rate limiter.
     pub token_bucket: TokenBucket,
-    /// When messages are next looked at for their age; 0 if there is none that could be too old.
+    /// When the queue next checks for expired messages (below feature level 4) or continues its deletion. 0 if nothing
+    /// is scheduled.
     pub retention_check_at: Timestamp,
-    /// The order number of the turn that messages without a key share in a fair queue.
+    /// In a fair queue, the order number of the round-robin turn that messages without a key share.
     pub unkeyed_order: u64,
-    /// Message history is complete after this time. 0 if the queue has never kept any.
+    /// The queue's message history is complete after this time. 0 if the queue has never kept history.
     pub history_complete_since: Timestamp,
-    /// As [`MetaRow::fault_sequence`](crate::MetaRow::fault_sequence), for faults of this queue alone. 0 below level 4.
+    /// Like [`MetaRow::fault_sequence`](crate::MetaRow::fault_sequence), for faults that affect only this queue. 0
+    /// below feature level 4.
     pub fault_sequence: u64,
 }
 
-/// A bucket of tokens, of which each start takes one.
+/// The state of a queue's rate limiter. Each delivery takes one token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TokenBucket {
-    /// When it will be full again, in microseconds of cluster time.
+    /// When the bucket will be full again, in microseconds of cluster time.
     pub full_at_us: u64,
-    /// It is empty until then; 0 if it is not. Stored, for whether it is may not depend on who asks
-    /// when.
+    /// When the timer fires that lets deliveries resume, or 0 if the bucket is not empty. This is stored instead of
+    /// computed from the time, so that all replicas resume at the same log entry.
     pub empty_until: Timestamp,
 }
 
-/// What happened to the messages of a queue. At any time `sent + moved_in` are the messages that are
-/// there, and `done + dropped + expired + deleted + moved_out`.
+/// Cumulative counts of what has happened to a queue's messages.
+///
+/// Between log entries, `sent + moved_in` equals `done + dropped + expired + deleted + moved_out` plus the number of
+/// messages in the queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Taken in as new ones.
+    /// New messages that were accepted.
     pub sent: u64,
-    /// Came from another queue, or were there before the policy.
+    /// Messages that came from another tube, or were in the tube when it became a queue.
     pub moved_in: u64,
-    /// Delivered; more than once if they came back.
+    /// Deliveries, including repeated deliveries of the same message.
     pub delivered: u64,
-    /// Ended by a worker.
+    /// Messages that a worker acknowledged.
     pub done: u64,
-    /// Failures.
+    /// Failed deliveries.
     pub failed: u64,
-    /// Messages that failed too often.
+    /// Messages that exhausted their retries or were rejected.
     pub died: u64,
-    /// Of these, those that were given up.
+    /// Dead messages that the policy discarded. They are also counted in `died`.
     pub dropped: u64,
-    /// Became too old.
+    /// Messages that exceeded the retention period.
     pub expired: u64,
-    /// Deleted by somebody who did not hold them.
+    /// Messages that were deleted without an acknowledgement.
     pub deleted: u64,
-    /// Went to another queue.
+    /// Messages that moved to another tube, including a dead-letter queue.
     pub moved_out: u64,
-    /// Not taken in because they were there already.
+    /// Messages that were ignored because of their deduplication ID.
     pub duplicates: u64,
-    /// What is metered: each message sent, delivered or settled, once for every 64 KiB begun.
+    /// Metered operations. A send, delivery or settlement counts one per 64 KiB of body, rounded up. Extending a lease
+    /// is free.
     pub operations: u64,
 }
 
 impl Totals {
-    /// Messages that have entered the queue in any way.
+    /// Returns the number of messages that have entered the queue, by a send or a move.
     pub fn arrivals(&self) -> u64 {
         self.sent.saturating_add(self.moved_in)
     }
 
-    /// All figures, in an order that never changes.
+    /// Returns all counters. The digest depends on their order, so it must never change.
     pub fn values(&self) -> [u64; 12] {
         [
             self.sent,
@@ -132,7 +136,7 @@ impl Totals {
         ]
     }
 
-    /// The same from those figures.
+    /// The inverse of [`Self::values`].
     pub fn from_values(values: [u64; 12]) -> Self {
         let [
             sent,
@@ -164,7 +168,7 @@ impl Totals {
         }
     }
 
-    /// The sum of both.
+    /// Adds the two sets of counters field by field.
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
         let mut values = self.values();
@@ -174,7 +178,7 @@ impl Totals {
         Self::from_values(values)
     }
 
-    /// What was added since `earlier`.
+    /// Returns how much each counter has grown since `earlier`.
     pub fn since(&self, earlier: &Self) -> Self {
         let mut values = self.values();
         for (value, before) in values.iter_mut().zip(earlier.values()) {
@@ -184,33 +188,30 @@ impl Totals {
     }
 }
 
-/// What a queue remembers of its past in steps of one length.
+/// The stored form of a queue's statistics at one resolution.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeSeriesRow {
-    /// Its tube.
     pub tube: TubeId,
-    /// How long a step is.
     pub resolution: Resolution,
-    /// The rest.
     pub series: TimeSeries,
 }
 
-/// How long a step of the past is.
+/// The length of the buckets in a [`TimeSeries`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Resolution {
-    /// Sixty of them are remembered.
+    /// Buckets are kept for one hour.
     Minute,
-    /// A week.
+    /// Buckets are kept for one week.
     Hour,
-    /// Five weeks.
+    /// Buckets are kept for five weeks.
     Day,
 }
 
 impl Resolution {
-    /// All of them.
+    /// All resolutions, from the finest to the coarsest.
     pub const ALL: [Self; 3] = [Self::Minute, Self::Hour, Self::Day];
 
-    /// Its length in milliseconds.
+    /// Returns the length of a bucket in milliseconds.
     pub const fn ms(self) -> u64 {
         match self {
             Self::Minute => 60_000,
@@ -219,12 +220,12 @@ impl Resolution {
         }
     }
 
-    /// The number of the step in which this moment lies.
+    /// Returns the number of the bucket that contains `time`.
     pub fn bucket_at(self, time: Timestamp) -> u64 {
         time.0.checked_div(self.ms()).unwrap_or_default()
     }
 
-    /// How many steps are remembered.
+    /// Returns how many buckets before the current one are kept.
     pub const fn buckets_kept(self) -> u64 {
         match self {
             Self::Minute => 60,
@@ -234,201 +235,195 @@ impl Resolution {
     }
 }
 
-/// The past in steps of one length. Changes only when something happens in a new step.
+/// A queue's statistics over time, in buckets of one [`Resolution`].
+///
+/// The current bucket's counts are the queue's totals minus `totals_at_start`. The series therefore changes only at the
+/// first activity in a new bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeSeries {
-    /// The step in which something happened last; its number since the beginning of cluster time.
+    /// The number of the latest bucket with activity, counted from the start of cluster time.
     pub current_bucket: u64,
-    /// The totals when it began.
+    /// The queue's totals when that bucket began.
     pub totals_at_start: Totals,
-    /// Earlier steps in which something happened, ascending.
+    /// The earlier buckets that had activity, oldest first.
     pub closed: Vec<TimeBucket>,
 }
 
-/// One step of the past.
+/// The counts of one past minute, hour or day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeBucket {
-    /// Its number since the beginning of cluster time.
+    /// The bucket's number, counted from the start of cluster time.
     pub number: u64,
-    /// What happened in it.
+    /// How much the queue's totals grew during the bucket.
     pub totals: Totals,
 }
 
-/// What is special about one message.
+/// The stored form of a message's attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttributesRow {
-    /// Which.
     pub job: JobId,
-    /// The rest.
     pub attributes: Attributes,
 }
 
-/// What is special about one message. One that never failed and was sent without any of this has none.
+/// The state that a message has in addition to its job. It is created only when a field is needed, so a message that
+/// has never failed or moved and has no key, labels or deduplication ID usually has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
-    /// How often it has failed since it came here, or was retried.
+    /// The number of failures since the message entered its queue, or since a retry command or a kick reset the count.
     pub failures: u32,
-    /// What a worker said of the last failure.
+    /// The error of the last failure or rejection, or an empty string.
     pub error: String,
-    /// The lane that it stands in.
+    /// Set if the message has a key.
     pub message_group: Option<MessageGroupId>,
-    /// For people and filters.
+    /// Name-value pairs for finding the message. They do not affect delivery.
     pub labels: Vec<(String, String)>,
-    /// The memo that keeps a second one of the same away, and how long.
+    /// The key of the message's deduplication record, and the mode that determines when the record is removed.
     pub dedup: Option<([u64; 2], DedupMode)>,
-    /// When it came, if that was not when it was sent.
+    /// Set if the start of the retention period is stored, for example after a move. Otherwise it is computed from the
+    /// job.
     pub arrival: Option<Arrival>,
-    /// That it died, and where.
+    /// Set if the message is a dead letter.
     pub dead_letter: Option<DeadLetterInfo>,
-    /// When the first delivery that failed began; 0 if none has (level 3).
+    /// When the delivery that caused the first failure began. 0 if none has failed, and below feature level 3.
     pub first_delivered: Timestamp,
 }
 
-/// When a message came from another queue or first became due: the start of its retention period.
+/// When a message entered its current queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Arrival {
-    /// The moment.
+    /// When the message first became due in the queue, which is the start of its retention period.
     pub at: Timestamp,
-    /// Its number among burials, holds and the like.
+    /// The sequence number of the move or import, for comparison with a [`Cutoff`](super::Cutoff). 0 if only the time
+    /// was stored, for a message that has not moved.
     pub sequence: u64,
 }
 
-/// The death of a message.
+/// Where, when and why a message became a dead letter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetterInfo {
-    /// In which queue.
+    /// The name of the source queue.
     pub queue: TubeName,
-    /// The same: one that was made again is another. 0 after an import, when only the name is known.
+    /// The ID of the source queue's tube, which distinguishes it from a later tube of the same name. 0 for an imported
+    /// message, whose source is known only by name.
     pub tube: TubeId,
-    /// Why.
     pub reason: DeadLetterReason,
-    /// When.
     pub at: Timestamp,
-    /// After how many failures.
+    /// The message's failure count at that time.
     pub failures: u32,
-    /// The number of its last delivery in that queue; 0 if it died below feature level 3.
+    /// The attempt number of the last delivery in the source queue, or 0 if that was below feature level 3.
     pub attempt: u32,
 }
 
-/// Why a message died.
+/// Why a message became a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DeadLetterReason {
-    /// It failed too often.
     RetriesExhausted,
-    /// A worker said that it will never succeed.
+    /// A worker rejected the message, which skips its remaining retries.
     Rejected,
 }
 
-/// Names a lane for as long as it has messages.
+/// Identifies a message group for as long as it has messages. A key that is used again later gets a new ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct MessageGroupId(pub u64);
 
-/// The messages of one key.
+/// The stored form of a message group: the messages of one queue that share a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageGroupRow {
-    /// Its own name.
     pub id: MessageGroupId,
-    /// Its queue.
     pub tube: TubeId,
-    /// Its key.
     pub key: String,
-    /// Under which order number it shows its first message, where keys take turns; else 0.
+    /// In a fair queue, the order number of the key's current round-robin turn. 0 if it has no turn or the queue is not
+    /// fair.
     pub order: u64,
 }
 
-/// A remembered request.
+/// The stored form of a deduplication record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DedupRow {
-    /// Of the request and its queue.
+    /// The hash of the idempotency key or deduplication ID, mixed with the identity of the queue.
     pub hash: [u64; 2],
-    /// The rest.
     pub record: DedupRecord,
 }
 
-/// What a request stood for.
+/// Remembers the result of a send or pull with an idempotency key, or a message with a deduplication ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DedupRecord {
-    /// Of the request's content.
+    /// The hash of the request's content, which detects the reuse of a key for a different request. 0 for a
+    /// deduplication ID.
     pub fingerprint: u64,
-    /// When it is forgotten; the end of time if something else decides.
+    /// `u64::MAX` if an event removes the record instead, such as an acknowledgement or the end of a blocked pull.
     pub expires_at: Timestamp,
-    /// Its messages, each at its place in the request.
+    /// The messages that were accepted or delivered.
     pub messages: Vec<DedupItem>,
-    /// Who waits for messages under this name.
+    /// The session that is blocked in a pull with this idempotency key.
     pub waiter: Option<SessionId>,
 }
 
-/// One message of a remembered request.
+/// One message in a [`DedupRecord`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DedupItem {
-    /// Its place in the request.
+    /// The message's index in the send request or in the pull's reply.
     pub index: u32,
-    /// Which it is.
     pub job: JobId,
-    /// Which delivery of it; 0 for one that was sent.
+    /// The attempt number of a pulled message, or 0 for a sent one.
     pub attempt: u32,
-    /// Whether it was a duplicate.
+    /// Whether the send reported the message as a duplicate. `job` is then the ID of the original.
     pub duplicate: bool,
 }
 
-/// Names a document as long as it exists.
+/// Identifies a document for as long as it exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct DocumentId(pub u64);
 
-/// A small named value that nobody looks into here.
+/// The stored form of a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DocumentRow {
-    /// Its own name.
     pub id: DocumentId,
-    /// The rest.
     pub document: Document,
 }
 
-/// A small named value with a version.
+/// A small, versioned value that higher layers store in the replicated state. The state machine does not interpret it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document {
-    /// What it is.
     pub kind: DocumentKind,
-    /// What it is called; unique among those of its kind.
+    /// Unique among the documents of one kind.
     pub name: String,
-    /// Another one after each change.
+    /// Increases with every write.
     pub version: u64,
-    /// Its content.
     pub value: Bytes,
 }
 
-/// What a document is.
+/// What a document describes. Each kind has its own namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum DocumentKind {
     /// A token of the HTTP API.
     Token,
-    /// A schedule.
+    /// A schedule that sends messages.
     Schedule,
-    /// What holds for the whole cluster.
+    /// A cluster setting, such as whether outgoing requests are paused.
     Setting,
-    /// What somebody pulled who has no connection that would know of it.
+    /// The delivery that an Adf client received from a pull over HTTP, which has no connection that could track it.
     Pull,
-    /// The move tasks of a queue (level 3).
+    /// The SQS message move tasks of a queue (feature level 3).
     Task,
 }
 
-/// How a pull waits: what a [`WaitRow`](crate::WaitRow) has beside the names of tubes.
+/// The options of a pull. A blocked pull stores them in its row, so that it can be served later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PullOptions {
-    /// At most so many messages.
     pub messages_max: u32,
-    /// Bodies of so many bytes together.
+    /// The maximum total size of the bodies. The first message is delivered whatever its size.
     pub bytes_max: u64,
-    /// How long each may be kept.
+    /// See [`PullCommand::timeout`](super::PullCommand::timeout).
     pub timeout: Option<Seconds>,
-    /// Whether they are leased.
+    /// See [`PullCommand::lease`](super::PullCommand::lease).
     pub lease: bool,
-    /// See [`Pull::runs`](super::Pull::runs).
+    /// See [`PullCommand::consecutive`](super::PullCommand::consecutive).
     pub consecutive: bool,
-    /// The memo of the request.
+    /// The key of the pull's deduplication record, if it has one.
     pub dedup_key: Option<[u64; 2]>,
-    /// Of the request's content; 0 without a memo.
+    /// The hash of the request's content, or 0 without a `dedup_key`.
     pub fingerprint: u64,
-    /// Who waits (level 3).
+    /// The worker that pulls (feature level 3).
     pub worker: Option<Arc<WorkerInfo>>,
 }

@@ -1,3 +1,5 @@
+//! The results of queries about queues, messages and keys.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -6,135 +8,127 @@ use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 use super::{DeadLetterInfo, Phase, Policy, QueueError, Rate, Totals};
 use crate::WorkerInfo;
 
-/// What can be said of a queue, or of a plain tube, at one moment.
+/// The settings and counts of a queue or plain tube at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueView {
-    /// Its name.
     pub name: TubeName,
-    /// Its settings; `None` for a plain tube.
+    /// `None` for a plain tube.
     pub managed: Option<ManagedView>,
-    /// May be delivered, but for limits and a pause.
+    /// The number of ready messages, including those that a limit, their key or a pause blocks.
     pub ready: u64,
-    /// Will be ready later.
     pub delayed: u64,
-    /// With workers.
     pub in_flight: u64,
-    /// Laid aside.
     pub buried: u64,
-    /// Bytes of all bodies.
+    /// The total size of all bodies.
     pub bytes: u64,
-    /// When the oldest ready message was sent: the oldest of those that are first of their priority.
+    /// When the oldest ready message was sent. This is an estimate, from the first messages of a bounded number of
+    /// priorities and keys.
     pub oldest: Option<Timestamp>,
-    /// Waiting workers.
+    /// The number of blocked reserves and pulls.
     pub waiting: u64,
-    /// Seconds of a running pause that are left.
+    /// The remaining seconds of the pause, if the tube is paused.
     pub paused: Option<u64>,
 }
 
 /// The facts that explain whether a queue or plain tube is delivering.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueActivity {
-    /// Its settings and counts.
     pub queue: QueueView,
-    /// The limit that holds back all of its ready messages.
+    /// The limit that blocks all of the queue's ready messages, if any.
     pub blocker: Option<DeliveryBlocker>,
-    /// Why a managed queue would refuse even the smallest message.
+    /// The error with which a managed queue would refuse even a one-byte message, if any.
     pub send_error: Option<QueueError>,
-    /// When a delivery last started, as far as this process has seen; otherwise 0.
+    /// When a delivery last started, or 0 if this process has applied none. This is not replicated.
     pub last_reserved: Timestamp,
     /// See [`DeadLetterCounts::ready`].
     pub ready_dead_letters: u64,
 }
 
-/// A limit that prevents deliveries.
+/// The limit that prevents a queue from delivering its ready messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeliveryBlocker {
-    /// This many messages may be in flight.
+    /// The queue has reached this limit on messages in flight.
     Concurrency(u32),
-    /// The rate limit is used up.
+    /// The queue's token bucket is empty.
     Rate(Rate),
-    /// Every ready message waits for another message of its key.
+    /// Every ready message is blocked by another message of its key.
     Key {
-        /// One of these keys.
+        /// One of the blocked keys.
         key: String,
-        /// The message that it waits for, unless too many delayed ones precede that.
+        /// The message that blocks the key. `None` if a bounded search did not find it, because too many delayed or
+        /// buried messages precede it.
         blocked_by: Option<Box<MessageView>>,
     },
 }
 
-/// Dead letters that are in another queue than the one in which they failed.
+/// For one queue, counts the dead letters that have left their source queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeadLetterCounts {
-    /// Those that failed in this queue.
+    /// The dead letters of this queue that are now in other queues.
     pub elsewhere: u64,
-    /// Those that are ready in this queue. A lower bound if it also has other messages that are not ready.
+    /// The dead letters of other queues that are ready in this one. A lower bound if the queue also has other messages
+    /// that are not ready.
     pub ready: u64,
 }
 
-/// What only a queue has.
+/// The part of a [`QueueView`] that only a managed queue has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManagedView {
-    /// Another one after each change.
+    /// See [`QueueConfig::version`](super::QueueConfig::version).
     pub version: u64,
-    /// Its settings.
     pub policy: Policy,
-    /// What the doors note about it.
+    /// See [`QueueConfig::annotations`](super::QueueConfig::annotations).
     pub annotations: Bytes,
-    /// Since it was made.
+    /// The totals since the queue was created.
     pub totals: Totals,
-    /// Operations today.
+    /// The metered operations in the current day of cluster time.
     pub operations_today: u64,
-    /// How many queues have it as their dead-letter queue.
+    /// The number of queues that use this one as their dead-letter queue.
     pub dead_letter_sources: u32,
-    /// Whether it is being deleted.
+    /// Whether the queue is being deleted.
     pub deleting: bool,
 }
 
-/// What can be said of a message, or of a plain job, at one moment.
+/// The state of a message, or of a job in a plain tube, at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageView {
-    /// Which.
     pub job: JobId,
-    /// Where it is.
+    /// The queue or tube that contains the message now.
     pub queue: TubeName,
-    /// Where it is in its life.
     pub phase: Phase,
-    /// When it was sent.
+    /// When the message was sent.
     pub created: Timestamp,
-    /// When it becomes ready, or its delivery ends.
+    /// When a delayed message becomes ready, or the deadline of a message in flight.
     pub until: Option<Timestamp>,
-    /// Who has it; nobody in particular if it is leased.
+    /// The session that has reserved the message. For a lease, this is the default session ID.
     pub holder: Option<SessionId>,
-    /// The worker that has it, if that is known.
+    /// The worker that has the message, if it is known.
     pub worker: Option<Arc<WorkerInfo>>,
-    /// Since when he has it, if that is known.
+    /// When the current delivery began, if that is known.
     pub reserved_at: Option<Timestamp>,
-    /// Its urgency.
     pub priority: Priority,
-    /// How long it may be kept.
+    /// The message's time to run or, if it has none, its queue's processing timeout.
     pub timeout: Seconds,
-    /// Deliveries so far: the newest attempt.
+    /// The latest attempt number, or 0 if the message has never been delivered.
     pub attempt: u32,
-    /// Failures that count.
+    /// The number of failures that count toward `max_retries`.
     pub failures: u32,
-    /// What was said of the last one.
+    /// The error of the last failure or rejection, or an empty string.
     pub error: String,
-    /// Its key.
     pub key: Option<String>,
-    /// Its labels.
     pub labels: Vec<(String, String)>,
-    /// That it died, and where.
+    /// Set if the message is a dead letter.
     pub dead_letter: Option<DeadLetterInfo>,
-    /// Length of its stored body, including the trailer.
+    /// The length of the stored body, including the trailer.
     pub body_bytes: u32,
     /// See [`Message::trailer_bytes`](super::Message::trailer_bytes).
     pub trailer_bytes: u32,
-    /// When the first delivery that failed began, if that is known.
+    /// When the delivery that caused the first failure began, if that is known.
     pub first_delivered: Option<Timestamp>,
 }
 
 impl MessageView {
-    /// Whether it is in this queue, or is one of its dead letters.
+    /// Returns whether the message is in `queue`, or is one of its dead letters.
     pub fn belongs_to(&self, queue: &TubeName) -> bool {
         self.queue == *queue
             || self
@@ -144,15 +138,13 @@ impl MessageView {
     }
 }
 
-/// The messages of one key.
+/// The counts of one message group: the messages that share a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyView {
-    /// The key.
     pub key: String,
-    /// Its ready messages.
+    /// The number of ready messages. Counting stops at 1,000.
     pub waiting: u64,
-    /// Those with workers.
     pub in_flight: u64,
-    /// Whether its next one waits for an earlier one.
+    /// Whether the key has ready messages, but none may be delivered until another of its messages finishes.
     pub blocked: bool,
 }

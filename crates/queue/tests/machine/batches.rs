@@ -1,4 +1,4 @@
-//! Exactly once: sequence numbers, and what is skipped behind a parked reserve.
+//! Tests of batch sequence numbers, and of the commands that are skipped after a blocked reserve.
 
 use trellis_queue::{
     Batch, BatchItem, BatchStatus, Command, CommandReply, CommandStatus, EntryContent, Event,
@@ -79,7 +79,7 @@ fn a_batch_of_an_incarnation_that_is_not_open_is_rejected() {
     assert_eq!(fixture.server().total_jobs, 0);
 }
 
-/// An empty batch counts as well: its number is used up.
+/// Even an empty batch uses up its sequence number.
 #[test]
 fn the_sequence_counts_batches_not_commands() {
     let mut fixture = Fixture::new();
@@ -91,7 +91,7 @@ fn the_sequence_counts_batches_not_commands() {
     assert_eq!(fixture.last_seq(alice.incarnation), 1);
 }
 
-/// Each batch's event stands before what that batch caused, and after what came before.
+/// The timers fire first. Each batch's event then precedes the deferred replies that the batch causes.
 #[test]
 fn events_are_in_causal_order() {
     let mut fixture = Fixture::new();
@@ -164,7 +164,7 @@ fn commands_after_a_blocked_reserve_are_skipped() {
     );
 }
 
-/// Otherwise the third would overtake the second.
+/// The `touch` would otherwise overtake the skipped `delete`.
 #[test]
 fn skipping_continues_after_the_reserve_completes() {
     let mut fixture = Fixture::new();
@@ -191,7 +191,7 @@ fn skipping_continues_after_the_reserve_completes() {
     );
 }
 
-/// If nothing was skipped before the wait ended, nothing need be.
+/// No command was skipped while the session was blocked, so the `touch` overtakes nothing.
 #[test]
 fn a_reserve_that_completes_before_the_next_command_skips_nothing() {
     let mut fixture = Fixture::new();
@@ -204,7 +204,7 @@ fn a_reserve_that_completes_before_the_next_command_skips_nothing() {
     assert_eq!(statuses[2], CommandStatus::Reply(CommandReply::Touched));
 }
 
-/// A node holds such commands back; if one comes all the same it is not carried out.
+/// A node does not submit such commands, but the state machine must not rely on that.
 #[test]
 fn a_blocked_session_is_also_skipped_in_later_batches() {
     let mut fixture = Fixture::new();
@@ -241,7 +241,7 @@ fn cancel_reserve_and_close_session_are_never_skipped() {
     assert_eq!(fixture.take_replies(alice), [CommandReply::TimedOut]);
 }
 
-/// A job given to a session that has closed would be lost until its origin ends.
+/// A job reserved for a closed session would have no worker to process it.
 #[test]
 fn commands_after_close_session_are_skipped() {
     let mut fixture = Fixture::new();
@@ -270,7 +270,7 @@ fn commands_after_close_session_are_skipped() {
     assert_eq!(fixture.state(JobId(1)), "ready");
 }
 
-/// A refusal that every node decides equally, never a crash; the commands around it take effect.
+/// The command gets an error reply instead of causing a crash, and the other commands in the batch take effect.
 #[test]
 fn an_undecodable_command_is_rejected_alone() {
     let mut fixture = Fixture::new();
@@ -291,7 +291,7 @@ fn an_undecodable_command_is_rejected_alone() {
     );
 }
 
-/// The two halves of one connection number on two nodes are two sessions.
+/// The two sessions have the same connection number on different nodes.
 #[test]
 fn sessions_of_different_incarnations_are_distinct() {
     let mut fixture = Fixture::new();

@@ -1,10 +1,11 @@
-//! DEADLINE_SOON.
+//! Tests of `DEADLINE_SOON`, which a reserve gets in the *safety margin*: the last second of one of its session's
+//! reservations.
 
 use trellis_queue::{CommandReply, CommandStatus};
 
 use crate::fixture::{Fixture, reserve, reserve_with_timeout};
 
-/// 68: also a hold that was begun by reserve-job counts.
+/// Edge 68. This also applies to a job that was reserved with `reserve-job`.
 #[test]
 fn a_blocked_holder_gets_deadline_soon_one_second_before_the_deadline() {
     let mut fixture = Fixture::new();
@@ -24,7 +25,7 @@ fn a_blocked_holder_gets_deadline_soon_one_second_before_the_deadline() {
     assert_eq!(fixture.job(job).timeouts, 0);
 }
 
-/// 69.
+/// Edge 69.
 #[test]
 fn a_ready_job_takes_precedence_over_deadline_soon() {
     let mut fixture = Fixture::new();
@@ -43,7 +44,7 @@ fn a_ready_job_takes_precedence_over_deadline_soon() {
     assert_eq!(fixture.server().waiting, 0);
 }
 
-/// 70.
+/// Edge 70.
 #[test]
 fn a_ttr_of_1_is_in_the_safety_margin_from_the_start() {
     let mut fixture = Fixture::new();
@@ -55,7 +56,7 @@ fn a_ttr_of_1_is_in_the_safety_margin_from_the_start() {
     assert_eq!(fixture.poll(alice, &["mail"]), CommandReply::DeadlineSoon);
 }
 
-/// 71.
+/// Edge 71.
 #[test]
 fn on_a_tie_deadline_soon_precedes_the_timeout() {
     let mut fixture = Fixture::new();
@@ -67,7 +68,6 @@ fn on_a_tie_deadline_soon_precedes_the_timeout() {
     assert_eq!(fixture.take_replies(alice), [CommandReply::DeadlineSoon]);
 }
 
-/// And if the time-out comes first it is the answer.
 #[test]
 fn a_timeout_before_the_safety_margin_replies_timed_out() {
     let mut fixture = Fixture::new();
@@ -83,7 +83,7 @@ fn a_timeout_before_the_safety_margin_replies_timed_out() {
     );
 }
 
-/// 72.
+/// Edge 72.
 #[test]
 fn deadline_soon_follows_the_earliest_deadline_and_a_touch_postpones_it() {
     let mut fixture = Fixture::new();
@@ -100,7 +100,7 @@ fn deadline_soon_follows_the_earliest_deadline_and_a_touch_postpones_it() {
     assert_eq!(fixture.poll(alice, &["mail"]), CommandReply::TimedOut);
 }
 
-/// 73: the warning is about what one holds, not about what one watches.
+/// Edge 73: it depends on the session's reserved jobs, even if their tubes are not watched.
 #[test]
 fn deadline_soon_does_not_depend_on_the_watch_list() {
     let mut fixture = Fixture::new();
@@ -112,7 +112,7 @@ fn deadline_soon_does_not_depend_on_the_watch_list() {
     assert_eq!(fixture.take_replies(alice), [CommandReply::DeadlineSoon]);
 }
 
-/// 74.
+/// Edge 74.
 #[test]
 fn a_ready_job_in_a_paused_tube_does_not_prevent_deadline_soon() {
     let mut fixture = Fixture::new();
@@ -127,7 +127,7 @@ fn a_ready_job_in_a_paused_tube_does_not_prevent_deadline_soon() {
     );
 }
 
-/// 75.
+/// Edge 75.
 #[test]
 fn reserve_job_never_replies_deadline_soon() {
     let mut fixture = Fixture::new();
@@ -141,7 +141,7 @@ fn reserve_job_never_replies_deadline_soon() {
     ));
 }
 
-/// 76.
+/// Edge 76.
 #[test]
 fn deadline_soon_cancels_the_timeout() {
     let mut fixture = Fixture::new();
@@ -155,8 +155,8 @@ fn deadline_soon_cancels_the_timeout() {
     assert_eq!(fixture.take_replies(alice), []);
 }
 
-/// 140, not copied: after a stall past margin and deadline the holder gets the warning, and then
-/// the expired job is ready; it is not silently his again.
+/// Unlike in beanstalkd (edge 140), the blocked holder gets `DEADLINE_SOON` first, so the expired job becomes ready
+/// instead of being reserved for it again.
 #[test]
 fn after_a_stall_deadline_soon_precedes_the_ttr_expiry() {
     let mut fixture = Fixture::new();

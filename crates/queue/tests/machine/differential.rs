@@ -1,4 +1,5 @@
-//! The machine beside its naive twin: whatever the log, both say the same and look the same.
+//! The differential test: on any random log, the state machine and the reference model must emit the same events and
+//! answer queries alike.
 
 use proptest::prelude::*;
 use trellis_queue::{FEATURE_LEVEL, Machine};
@@ -40,7 +41,7 @@ fn compare(machine: &Machine, model: &ReferenceModel) -> Result<(), TestCaseErro
         machine.incarnations().collect::<Vec<_>>(),
         model.incarnations()
     );
-    // The reader's clock may be ahead of the last entry.
+    // The time of a query may be later than that of the last entry.
     let now = machine.now().after_ms(700);
     for id in 0..=model.jobs_put + 1 {
         prop_assert_eq!(machine.job(JobId(id), now), model.job(JobId(id), now));

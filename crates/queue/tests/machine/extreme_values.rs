@@ -1,4 +1,5 @@
-//! Numbers from the ends of their ranges: nothing panics, nothing wraps, nothing is left unsound.
+//! A property test with extreme numbers, such as 0 and `u64::MAX`. The state machine must not panic or break its
+//! invariants.
 
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -98,7 +99,7 @@ fn content() -> impl Strategy<Value = EntryContent> {
     });
     let seq = prop_oneof![9 => Just(None), 1 => extreme_u64().prop_map(Some)];
     let batch = (incarnation(), seq, vec(item, 0..6)).prop_map(|(incarnation, seq, items)| {
-        // 0 stands for "the next", filled in when it is known.
+        // 0 is a placeholder, which the test replaces with the next valid sequence number.
         Batch {
             incarnation,
             seq: seq.unwrap_or(0),
@@ -130,7 +131,7 @@ proptest! {
         for (timestamp, mut content) in script {
             if let EntryContent::Batches(batches) = &mut content {
                 for batch in batches.iter_mut().filter(|batch| batch.seq == 0) {
-                    // Mostly of an origin that is open, so that something happens.
+                    // Make most batches valid, so that their commands are executed.
                     if let Some(view) = machine.incarnations().find(|view| view.open.is_some()) {
                         batch.incarnation = view.open.unwrap_or(batch.incarnation);
                         batch.seq = view.last_seq.saturating_add(1);

@@ -1,4 +1,4 @@
-//! A small language for stories: people on nodes, one line per event, time as a number.
+//! The test fixture. Most of its methods apply one entry, such as a single command, at a time that the test sets.
 
 use bytes::Bytes;
 use trellis_queue::{
@@ -57,13 +57,13 @@ pub(crate) fn tube_ref(tube: &str, set: bool) -> Command {
     }
 }
 
-/// One machine, two nodes with an open origin each, and the people at them.
+/// A state machine with two open incarnations, on nodes 1 and 2. It checks the machine's invariants after every entry.
 pub(crate) struct Fixture {
     pub(crate) machine: Machine,
     now: Timestamp,
     sessions_created: u64,
+    /// The replies to blocked reserves that the test has not taken yet.
     deferred: Vec<(SessionId, CommandReply)>,
-    /// Everything that the last entry did.
     pub(crate) last_outcome: Outcome,
 }
 
@@ -81,7 +81,7 @@ impl Fixture {
         fixture
     }
 
-    /// Somebody new at node 1.
+    /// Returns the ID of a new session on node 1.
     pub(crate) fn new_session(&mut self) -> SessionId {
         self.new_session_on(incarnation(1, 1))
     }
@@ -94,7 +94,7 @@ impl Fixture {
         }
     }
 
-    /// What follows happens that many seconds after the beginning.
+    /// Sets the time of the following entries and queries, in seconds since the start.
     pub(crate) fn at(&mut self, seconds: u64) -> &mut Self {
         self.at_ms(seconds * 1_000)
     }
@@ -122,7 +122,8 @@ impl Fixture {
         self.apply(EntryContent::Leader(vec![command]));
     }
 
-    /// Time passes and nobody says anything. The cluster is healthy.
+    /// Applies an entry without client commands. If a delivery timeout is waiting for it, the entry confirms the
+    /// cluster's health.
     pub(crate) fn tick(&mut self) -> &mut Self {
         let needs_confirmation = self
             .machine
@@ -139,7 +140,7 @@ impl Fixture {
         self.apply_leader_command(LeaderCommand::Set(setting));
     }
 
-    /// The next batch of an origin, all its commands in one; what became of them.
+    /// Applies the commands as the next batch of the first session's incarnation, and returns their statuses.
     pub(crate) fn apply_batch(
         &mut self,
         commands: Vec<(SessionId, Command)>,
@@ -156,7 +157,7 @@ impl Fixture {
         }
     }
 
-    /// A batch of whatever number.
+    /// Applies a batch with an arbitrary sequence number.
     pub(crate) fn apply_batch_with_seq(
         &mut self,
         incarnation: IncarnationId,
@@ -208,7 +209,7 @@ impl Fixture {
         }
     }
 
-    /// What somebody who waited was told since the last time this was asked.
+    /// Removes and returns the replies to the session's blocked reserves.
     pub(crate) fn take_replies(&mut self, session: SessionId) -> Vec<CommandReply> {
         let (own, others) = std::mem::take(&mut self.deferred)
             .into_iter()
@@ -218,7 +219,7 @@ impl Fixture {
         own.into_iter().map(|(_, reply)| reply).collect()
     }
 
-    /// The jobs that somebody who waited was given.
+    /// Removes the session's deferred replies, and returns the job that it received, if any. Panics on any other reply.
     pub(crate) fn take_received_job(&mut self, session: SessionId) -> Option<JobId> {
         match self.take_replies(session).as_slice() {
             [] => None,
@@ -227,7 +228,7 @@ impl Fixture {
         }
     }
 
-    /// `put` with priority 0, no delay and a TTR of 60 s.
+    /// Puts a job with priority 0, no delay and a TTR of 60 s.
     pub(crate) fn put(&mut self, session: SessionId, tube: &str) -> JobId {
         self.put_with(session, tube, 0, 0, 60)
     }
@@ -246,12 +247,12 @@ impl Fixture {
         }
     }
 
-    /// `reserve-with-timeout 0`.
+    /// Executes `reserve-with-timeout 0`, and returns the reply.
     pub(crate) fn poll(&mut self, session: SessionId, tubes: &[&str]) -> CommandReply {
         self.request(session, reserve_with_timeout(tubes, 0))
     }
 
-    /// The job that `reserve-with-timeout 0` gives, if any.
+    /// Executes `reserve-with-timeout 0`, and returns the job, if there is one.
     pub(crate) fn try_reserve(&mut self, session: SessionId, tubes: &[&str]) -> Option<JobId> {
         match self.poll(session, tubes) {
             CommandReply::Reserved { job, .. } => Some(job),
@@ -260,7 +261,7 @@ impl Fixture {
         }
     }
 
-    /// A plain `reserve` that finds nothing.
+    /// Executes a `reserve` without a timeout, and asserts that it blocks.
     pub(crate) fn reserve_blocking(&mut self, session: SessionId, tubes: &[&str]) {
         assert_eq!(self.submit(session, reserve(tubes)), CommandStatus::Blocked);
     }

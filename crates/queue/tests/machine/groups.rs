@@ -1,4 +1,4 @@
-//! Several groups share their tubes: ids that name a group, and puts that belong elsewhere.
+//! Tests of sharding: job IDs that contain the group number, and commands for tubes of other groups.
 
 use trellis_queue::{
     CommandReply, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable,
@@ -39,7 +39,7 @@ fn job_ids_contain_the_group_number() {
     assert_eq!(fixture.delete(alice, first), CommandReply::Deleted);
 }
 
-/// A client may still have the number of a job, and would delete another one.
+/// A client may still have the old job's ID, and could use it to delete a different job.
 #[test]
 fn a_cluster_that_ever_had_a_job_cannot_change_its_group() {
     let mut fixture = Fixture::new();
@@ -115,8 +115,8 @@ fn only_the_owning_group_creates_a_queue() {
     assert!(misplaced.is_queue && misplaced.jobs == 0);
 }
 
-/// Group 0 was restored from a backup that is older than some rules: their tubes lie here, and are not in the way
-/// when the rules are made again, one after the other.
+/// Group 0 was restored from a backup that lacks some rules. Their tubes are still in this group, and must not count as
+/// misplaced while the rules are created again one at a time.
 #[test]
 fn lost_rules_can_be_recreated_one_at_a_time() {
     let mut fixture = Fixture::new();
@@ -141,7 +141,7 @@ fn lost_rules_can_be_recreated_one_at_a_time() {
     }
     set_routing(&mut fixture, 6, all_rules());
     fixture.put(alice, "fax");
-    // Given to another group, they are in the way.
+    // A rule that moves a tube with jobs to another group is still reported.
     set_routing(
         &mut fixture,
         7,

@@ -1,4 +1,4 @@
-//! Runs of nodes: opening, suspending, ending, retiring.
+//! Tests of opening, suspending and ending incarnations, and of retiring nodes.
 
 use trellis_queue::{BatchStatus, CommandReply, Event, LeaderCommand};
 use trellis_types::NodeId;
@@ -46,7 +46,7 @@ fn only_a_higher_epoch_can_be_opened() {
     );
 }
 
-/// A repeat changes nothing: the batches already carried out stay known.
+/// In particular, the last sequence number is kept, so duplicates are still detected.
 #[test]
 fn opening_an_open_incarnation_again_changes_nothing() {
     let mut fixture = Fixture::new();
@@ -92,7 +92,7 @@ fn opening_a_higher_epoch_ends_the_previous_incarnation() {
     assert_eq!(fixture.try_reserve(bob, &["mail"]), Some(job));
 }
 
-/// All waits go before any hold returns: none of its sessions gets a job of another of them.
+/// All its blocked reserves are removed first, so its sessions cannot receive each other's jobs.
 #[test]
 fn the_jobs_of_an_ended_incarnation_go_to_waiters_of_other_nodes() {
     let mut fixture = Fixture::new();
@@ -139,7 +139,7 @@ fn the_jobs_of_an_ended_incarnation_go_to_waiters_of_other_nodes() {
     assert!(!fixture.machine.has_reservations(alice) && !fixture.machine.has_reservations(bob));
 }
 
-/// A late command of an ended run does nothing to the next one.
+/// A late command for an ended incarnation must not affect the next one.
 #[test]
 fn leader_commands_for_another_epoch_are_ignored() {
     let mut fixture = Fixture::new();
@@ -183,7 +183,7 @@ fn an_incarnation_can_end_only_once() {
     assert_eq!(fixture.last_outcome.events, []);
 }
 
-/// Reservations and waits of other nodes live on (P4).
+/// The reservations and blocked reserves of other nodes survive (P4).
 #[test]
 fn ending_one_incarnation_does_not_affect_the_others() {
     let mut fixture = Fixture::new();

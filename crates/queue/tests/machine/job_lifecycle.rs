@@ -1,11 +1,11 @@
-//! The life of a job: put, delay, hold, expiry, and what is counted.
+//! Tests of a job's life cycle: put, delay, reservation, TTR expiry and counters.
 
 use trellis_queue::{Change, Command, CommandReply};
 use trellis_types::{JobId, Priority, Seconds};
 
 use crate::fixture::{Fixture, put};
 
-/// 36.
+/// Edge 36.
 #[test]
 fn job_ids_start_at_1_and_are_consecutive_across_tubes() {
     let mut fixture = Fixture::new();
@@ -15,7 +15,7 @@ fn job_ids_start_at_1_and_are_consecutive_across_tubes() {
     assert_eq!(fixture.put(alice, "mail"), JobId(3));
 }
 
-/// 138: an id is never used again, not even when nothing is left.
+/// Unlike in beanstalkd (edge 138), this holds even if no job is left.
 #[test]
 fn the_id_of_a_deleted_job_is_not_reused() {
     let mut fixture = Fixture::new();
@@ -27,7 +27,7 @@ fn the_id_of_a_deleted_job_is_not_reused() {
     assert_eq!(fixture.put(alice, "mail"), JobId(4));
 }
 
-/// 37, 38: a body may be empty and is opaque; it leaves the machine once, as a copy of its own.
+/// Edges 37, 38: a body may be empty or contain any bytes.
 #[test]
 fn a_put_emits_its_body_as_a_change() {
     let mut fixture = Fixture::new();
@@ -57,7 +57,7 @@ fn a_put_emits_its_body_as_a_change() {
     assert_eq!(fixture.job(JobId(2)).body_crc, crc32c::crc32c(b"\r\n\0"));
 }
 
-/// A slice would keep the whole entry in memory for as long as the body is known.
+/// A slice would keep the entry's whole buffer in memory for as long as the body is cached.
 #[test]
 fn a_body_is_copied_out_of_its_entry() {
     let mut fixture = Fixture::new();
@@ -80,7 +80,7 @@ fn a_body_is_copied_out_of_its_entry() {
     assert_ne!(emitted.as_ptr(), original.as_ptr());
 }
 
-/// 25: the largest numbers are taken as they are.
+/// Edge 25.
 #[test]
 fn priority_delay_and_ttr_accept_u32_max() {
     let mut fixture = Fixture::new();
@@ -94,7 +94,7 @@ fn priority_delay_and_ttr_accept_u32_max() {
     assert_eq!(view.time_left_seconds, u64::from(u32::MAX));
 }
 
-/// 24: an id that never was is simply not found.
+/// Edge 24.
 #[test]
 fn unassigned_job_ids_are_not_found() {
     let mut fixture = Fixture::new();
@@ -110,7 +110,7 @@ fn unassigned_job_ids_are_not_found() {
     }
 }
 
-/// 52.
+/// Edge 52.
 #[test]
 fn a_ttr_of_0_becomes_1() {
     let mut fixture = Fixture::new();
@@ -119,7 +119,7 @@ fn a_ttr_of_0_becomes_1() {
     assert_eq!(fixture.job(job).ttr, Seconds(1));
 }
 
-/// 46.
+/// Edge 46.
 #[test]
 fn total_jobs_counts_accepted_puts_ready_or_delayed() {
     let mut fixture = Fixture::new();
@@ -134,7 +134,7 @@ fn total_jobs_counts_accepted_puts_ready_or_delayed() {
     assert_eq!(fixture.server().total_jobs, 3, "a release is not a put");
 }
 
-/// 54, 55.
+/// Edges 54, 55.
 #[test]
 fn the_smaller_priority_number_comes_first_then_the_older_job() {
     let mut fixture = Fixture::new();
@@ -149,7 +149,7 @@ fn the_smaller_priority_number_comes_first_then_the_older_job() {
     }
 }
 
-/// 56.
+/// Edge 56.
 #[test]
 fn the_order_of_the_watch_list_does_not_affect_which_job_is_reserved() {
     let mut fixture = Fixture::new();
@@ -166,7 +166,7 @@ fn the_order_of_the_watch_list_does_not_affect_which_job_is_reserved() {
     assert_eq!(fixture.try_reserve(alice, &["c", "a"]), Some(low_priority));
 }
 
-/// 57.
+/// Edge 57.
 #[test]
 fn a_released_job_goes_back_ahead_of_younger_ones() {
     let mut fixture = Fixture::new();
@@ -178,7 +178,7 @@ fn a_released_job_goes_back_ahead_of_younger_ones() {
     assert_eq!(fixture.try_reserve(alice, &["mail"]), Some(old));
 }
 
-/// P2 and I3: one hold at a time, and each with a larger attempt number than the one before.
+/// P2. Each reservation also has a higher attempt number than the previous one.
 #[test]
 fn a_job_has_one_reservation_at_a_time() {
     let mut fixture = Fixture::new();
@@ -212,7 +212,7 @@ fn a_job_has_one_reservation_at_a_time() {
     assert_eq!(fixture.delete(bob, job), CommandReply::Deleted);
 }
 
-/// 77.
+/// Edge 77.
 #[test]
 fn an_expired_ttr_makes_the_job_ready_and_counts_a_timeout() {
     let mut fixture = Fixture::new();
@@ -234,7 +234,7 @@ fn an_expired_ttr_makes_the_job_ready_and_counts_a_timeout() {
     assert_eq!(fixture.server().job_timeouts, 1);
 }
 
-/// 78.
+/// Edge 78.
 #[test]
 fn after_its_ttr_the_former_holder_can_only_delete_the_job() {
     let mut fixture = Fixture::new();
@@ -248,7 +248,7 @@ fn after_its_ttr_the_former_holder_can_only_delete_the_job() {
     assert_eq!(fixture.delete(alice, job), CommandReply::Deleted);
 }
 
-/// 79, 80.
+/// Edges 79, 80.
 #[test]
 fn a_touch_restarts_the_ttr_and_time_left_is_truncated() {
     let mut fixture = Fixture::new();
@@ -267,7 +267,7 @@ fn a_touch_restarts_the_ttr_and_time_left_is_truncated() {
     assert_eq!(fixture.job(job).time_left_seconds, 0);
 }
 
-/// 51, 81.
+/// Edges 51, 81.
 #[test]
 fn a_delayed_job_is_delivered_exactly_when_its_delay_ends() {
     let mut fixture = Fixture::new();
@@ -285,7 +285,7 @@ fn a_delayed_job_is_delivered_exactly_when_its_delay_ends() {
     assert_eq!(fixture.at_ms(2_499).job(job).age_seconds, 1);
 }
 
-/// 82: whoever matures first is served first, though another would have been better.
+/// Edge 82: the waiter gets the job whose delay ends first, although the other job is more urgent.
 #[test]
 fn delays_that_end_in_one_entry_are_dispatched_in_time_order() {
     let mut fixture = Fixture::new();
@@ -297,7 +297,7 @@ fn delays_that_end_in_one_entry_are_dispatched_in_time_order() {
     assert_eq!(fixture.take_received_job(bob), Some(sooner));
 }
 
-/// 96.
+/// Edge 96.
 #[test]
 fn reserve_job_takes_ready_delayed_and_buried_jobs_of_any_tube() {
     let mut fixture = Fixture::new();
@@ -326,7 +326,7 @@ fn reserve_job_takes_ready_delayed_and_buried_jobs_of_any_tube() {
     );
 }
 
-/// 97.
+/// Edge 97.
 #[test]
 fn reserve_job_fails_on_a_reserved_job_and_cancels_a_delay() {
     let mut fixture = Fixture::new();
@@ -344,7 +344,7 @@ fn reserve_job_fails_on_a_reserved_job_and_cancels_a_delay() {
     assert_eq!(fixture.job(job).delay, Seconds(9));
 }
 
-/// 100.
+/// Edge 100.
 #[test]
 fn a_peek_shows_the_best_ready_the_soonest_delayed_and_the_first_buried() {
     let mut fixture = Fixture::new();
@@ -372,7 +372,7 @@ fn a_peek_shows_the_best_ready_the_soonest_delayed_and_the_first_buried() {
     assert_eq!(fixture.machine, before);
 }
 
-/// 127.
+/// Edge 127.
 #[test]
 fn urgent_means_ready_with_a_priority_below_1024() {
     let mut fixture = Fixture::new();
@@ -395,7 +395,6 @@ fn urgent_means_ready_with_a_priority_below_1024() {
     assert_eq!((fixture.server().urgent, fixture.server().ready), (0, 1));
 }
 
-/// I10: counters are the number of jobs in each state.
 #[test]
 fn every_job_is_counted_in_exactly_one_state() {
     let mut fixture = Fixture::new();
@@ -420,7 +419,7 @@ fn every_job_is_counted_in_exactly_one_state() {
     assert_eq!(server.job_bytes, 16);
 }
 
-/// P8 and I12: a clock that is behind takes nothing back.
+/// P8: an entry from a leader with a lagging clock does not move cluster time back.
 #[test]
 fn time_never_runs_backwards() {
     let mut fixture = Fixture::new();

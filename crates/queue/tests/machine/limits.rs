@@ -1,4 +1,4 @@
-//! Bounds that are decided inside apply: replicated settings, and the due events per entry.
+//! Tests of the limits that `apply` enforces: the replicated settings, and the number of timers per entry.
 
 use trellis_queue::{
     CommandReply, CommandStatus, Entry, EntryContent, LeaderCommand, Machine, MetaRow, Row, Setting,
@@ -13,7 +13,7 @@ fn inserted(id: u64) -> CommandStatus {
     CommandStatus::Reply(CommandReply::Inserted(JobId(id)))
 }
 
-/// 144: at a bound nothing changes, no id is burnt, and everything but a put works on.
+/// Edge 144: a refused put creates no tube and uses up no ID, and the other commands still work.
 #[test]
 fn while_puts_are_refused_the_queue_can_be_drained() {
     let mut fixture = Fixture::new();
@@ -52,7 +52,7 @@ fn the_job_limit_is_enforced() {
     assert_eq!(fixture.submit(alice, put("mail", 0, 0, 1, "")), inserted(3));
 }
 
-/// Ids stay below 2^44, with room for groups above (design 13).
+/// The sequence part of an ID has 44 bits, because the group number is stored above it (design 13).
 #[test]
 fn when_the_ids_are_used_up_puts_are_refused() {
     let mut fixture = Fixture::new();
@@ -143,7 +143,7 @@ fn the_watch_list_limit_is_enforced() {
     fixture.reserve_blocking(alice, &["a", "b"]);
 }
 
-/// What all members once agreed to understand stands in their logs.
+/// The log may already contain entries that need the higher level.
 #[test]
 fn the_feature_level_is_never_lowered() {
     let mut fixture = Fixture::new();
@@ -154,8 +154,8 @@ fn the_feature_level_is_never_lowered() {
     assert_eq!(fixture.server().feature_level, 4);
 }
 
-/// 48 of the faults: a mass expiry cannot stall an entry; the rest comes with the next ones, in
-/// smaller portions, so that nobody else waits long for his.
+/// A mass expiry must not stall one entry. Later entries fire the remaining timers in smaller numbers, so that their
+/// clients are not delayed much.
 #[test]
 fn an_entry_fires_a_bounded_number_of_timers() {
     let mut fixture = Fixture::new();
@@ -196,8 +196,8 @@ fn an_entry_fires_a_bounded_number_of_timers() {
     assert_eq!(fixture.machine.next_due(), None, "no timers remain");
 }
 
-/// Faults 16 and 28: what fell due while nobody led is there for the first who asks afterwards. He
-/// was told that nothing is ready while a few hundred jobs were overdue.
+/// The first command after an election must see the jobs that became due in the meantime. With a small budget, a
+/// reserve could get `TIMED_OUT` while hundreds of jobs are overdue.
 #[test]
 fn the_first_entry_after_an_outage_fires_the_full_timer_budget() {
     let mut fixture = Fixture::new();
@@ -212,8 +212,8 @@ fn the_first_entry_after_an_outage_fires_the_full_timer_budget() {
     assert_eq!(fixture.try_reserve(alice, &["letters"]), Some(last));
 }
 
-/// Found on paper: entries with more delayed puts than they let fall due. A pause of a moment once, and
-/// every delay and every time-out came later and later.
+/// Each entry adds 100 delayed jobs. If it fired fewer timers than that, one short stall would make all later timers
+/// increasingly late.
 #[test]
 fn a_timer_backlog_is_cleared_under_load() {
     let mut fixture = Fixture::new();
@@ -221,7 +221,7 @@ fn a_timer_backlog_is_cleared_under_load() {
     let (puts_per_entry, interval_ms) = (100_u64, 20);
     let (mut now, mut lag_ms) = (0, 0);
     for entry in 1..=170 {
-        // Once nothing happens while more falls due than an entry takes.
+        // Stall once, for long enough that more timers become due than one entry fires.
         now += if entry == 60 { 2_000 } else { interval_ms };
         let puts = (0..puts_per_entry).map(|_| (alice, put("mail", 0, 1, 9, "")));
         fixture.at_ms(now).apply_batch(puts.collect());
@@ -237,7 +237,7 @@ fn a_timer_backlog_is_cleared_under_load() {
     assert!(fixture.server().delayed <= puts_per_entry * 1_000 / interval_ms + puts_per_entry);
 }
 
-/// Puts so many jobs that are due after a second.
+/// Puts `count` jobs with a delay of one second.
 fn put_delayed_jobs(fixture: &mut Fixture, session: SessionId, count: u64) {
     for from in (0..count).step_by(53) {
         let puts = (from..count.min(from + 53)).map(|_| (session, put("mail", 0, 1, 9, "")));
@@ -246,7 +246,7 @@ fn put_delayed_jobs(fixture: &mut Fixture, session: SessionId, count: u64) {
     assert_eq!(fixture.server().delayed, count);
 }
 
-/// Numbers at the very end saturate; nothing wraps and nothing panics.
+/// Times saturate at the maximum instead of wrapping or panicking.
 #[test]
 fn the_maximum_timestamp_does_not_overflow() {
     let mut fixture = Fixture::new();
@@ -266,7 +266,6 @@ fn the_maximum_timestamp_does_not_overflow() {
     assert_eq!(fixture.machine.now(), Timestamp(u64::MAX));
 }
 
-/// Settings apply from their entry on and outlive a restart.
 #[test]
 fn settings_survive_a_restart() {
     let mut machine = Machine::new();

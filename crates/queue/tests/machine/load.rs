@@ -1,11 +1,12 @@
-//! Rows out and in, and the digest.
+//! Tests of converting the state to rows, loading it, and the digest.
 
 use trellis_queue::{Change, Entry, Key, Machine, Row, TubeId};
 use trellis_types::{JobId, NodeId, Seconds, Timestamp};
 
 use crate::fixture::{Fixture, incarnation, name, names};
 
-/// Some of everything: two origins, a suspended one among them, jobs in all states, waits, pauses.
+/// Returns a state with two incarnations, one of them suspended, jobs in all four states, blocked reserves and a paused
+/// tube.
 fn populated_fixture() -> Fixture {
     let mut fixture = Fixture::new();
     let (alice, bob, carol) = (
@@ -41,7 +42,7 @@ fn rows(fixture: &Fixture) -> Vec<Row> {
     fixture.machine.rows().collect()
 }
 
-/// The rows after a change of the one of `key`, or without it.
+/// Loads the populated state after passing the row `key` through `alter`. If that returns `None`, the row is omitted.
 fn load_with_row(key: Key, alter: impl Fn(Row) -> Option<Row>) -> Result<Machine, String> {
     let rows = rows(&populated_fixture()).into_iter().filter_map(|row| {
         if row.key() == key {
@@ -92,8 +93,8 @@ fn rows_load_to_the_same_machine_in_any_order() {
     }
 }
 
-/// 135 to 137, not copied: over a restart nothing is lost or counted twice. Burials keep their
-/// order, holds their holder, releases their priority, pauses their end.
+/// Unlike in beanstalkd (edges 135-137), a restart changes nothing: buried jobs keep their order and counts,
+/// reservations keep their holder, and pauses keep their end.
 #[test]
 fn a_restart_preserves_the_state() {
     let mut fixture = populated_fixture();
@@ -136,7 +137,7 @@ fn loading_no_rows_gives_a_new_machine() {
     assert_eq!(Machine::new().check(), Ok(()));
 }
 
-/// Only what changed reaches the disk, and `default` may never have.
+/// Only changed rows are stored, and the row of `default` may never have changed.
 #[test]
 fn the_row_of_an_unchanged_default_tube_may_be_missing() {
     let mut machine = Machine::new();
@@ -170,8 +171,8 @@ fn a_row_is_found_by_its_key_until_it_is_deleted() {
     );
 }
 
-/// The numbers of the feature level: if this fails, replicas of two versions would differ. Never
-/// change the numbers; add new kinds of rows instead.
+/// If this fails, replicas of different releases would report a divergence. Never update the expected values; make new
+/// fields and rows leave the old digests unchanged instead.
 #[test]
 fn the_digest_is_stable_across_versions() {
     assert_eq!(
@@ -336,7 +337,8 @@ fn contradictory_rows_are_rejected() {
         "invalid position",
     );
 
-    // `fax`, to which both origins refer. A machine looks for them in that order.
+    // Tube 2 is `fax`, which both incarnations refer to. The references must be sorted and unique, because they are
+    // found by binary search.
     for unsorted in [
         vec![incarnation(2, 1), incarnation(1, 1)],
         vec![incarnation(1, 1); 2],
@@ -382,7 +384,6 @@ fn contradictory_rows_are_rejected() {
     );
 }
 
-/// What an apply can never leave behind.
 #[test]
 fn states_that_apply_cannot_produce_are_rejected() {
     let resumed = load_with_row(Key::Incarnation(NodeId(2)), |row| {

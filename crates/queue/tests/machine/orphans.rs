@@ -7,7 +7,7 @@ use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};
 
 use crate::fixture::{Fixture, incarnation, put};
 
-/// A job with a TTR of 60 s that a worker of node 2 has reserved, and a client of node 1.
+/// Returns a job with a TTR of 60 s, the worker on node 2 that has reserved it, and a client on node 1.
 fn reserved_elsewhere(level: u32) -> (Fixture, JobId, SessionId, SessionId) {
     let mut fixture = Fixture::new();
     fixture.set(Setting::FeatureLevel(level));

@@ -1,11 +1,11 @@
-//! pause-tube.
+//! Tests of `pause-tube`.
 
 use trellis_queue::CommandReply;
 use trellis_types::Seconds;
 
 use crate::fixture::{Fixture, names};
 
-/// 101.
+/// Edge 101.
 #[test]
 fn pausing_an_unknown_tube_does_not_create_it() {
     let mut fixture = Fixture::new();
@@ -14,7 +14,7 @@ fn pausing_an_unknown_tube_does_not_create_it() {
     assert!(!fixture.tube_exists("mail"));
 }
 
-/// 102.
+/// Edge 102.
 #[test]
 fn a_paused_tube_delivers_no_jobs_until_the_pause_ends() {
     let mut fixture = Fixture::new();
@@ -39,7 +39,7 @@ fn a_paused_tube_delivers_no_jobs_until_the_pause_ends() {
     assert_eq!((tube.pause, tube.pause_left_seconds), (Seconds(0), 0));
 }
 
-/// 102: everybody who waited is served, best job first.
+/// Edge 102. The most urgent job goes to the first waiter.
 #[test]
 fn the_end_of_a_pause_serves_all_waiters() {
     let mut fixture = Fixture::new();
@@ -66,7 +66,7 @@ fn the_end_of_a_pause_serves_all_waiters() {
     assert_eq!(fixture.state(leftover), "ready");
 }
 
-/// 103.
+/// Edge 103.
 #[test]
 fn a_later_pause_replaces_the_earlier_one_and_0_ends_it_at_once() {
     let mut fixture = Fixture::new();
@@ -90,7 +90,7 @@ fn a_later_pause_replaces_the_earlier_one_and_0_ends_it_at_once() {
     assert_eq!(fixture.tube("mail").pause, Seconds(0));
 }
 
-/// 104.
+/// Edge 104.
 #[test]
 fn a_pause_blocks_reserve_and_nothing_else() {
     let mut fixture = Fixture::new();
@@ -109,7 +109,7 @@ fn a_pause_blocks_reserve_and_nothing_else() {
     assert_eq!(fixture.delete(alice, second), CommandReply::Deleted);
 }
 
-/// 105.
+/// Edge 105.
 #[test]
 fn delays_and_ttrs_keep_running_in_a_paused_tube() {
     let mut fixture = Fixture::new();
@@ -127,7 +127,7 @@ fn delays_and_ttrs_keep_running_in_a_paused_tube() {
     assert_eq!(fixture.take_received_job(bob), None);
 }
 
-/// 106.
+/// Edge 106.
 #[test]
 fn with_one_tube_paused_the_others_are_served() {
     let mut fixture = Fixture::new();
@@ -149,7 +149,7 @@ fn with_one_tube_paused_the_others_are_served() {
     assert_eq!(fixture.state(better), "ready");
 }
 
-/// 107, 114.
+/// Edges 107, 114.
 #[test]
 fn a_pause_is_removed_with_its_tube() {
     let mut fixture = Fixture::new();

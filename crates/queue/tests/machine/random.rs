@@ -1,5 +1,5 @@
-//! Random logs over a small world: three nodes, a few connections, tubes and jobs, so that
-//! everything meets everything.
+//! Generates random logs for property tests. They use three nodes and only a few connections, tubes and jobs, so that
+//! commands often interact.
 
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -14,7 +14,7 @@ use trellis_types::{
 
 use crate::fixture::{incarnation, name};
 
-/// An entry whose sequence numbers and time are relative to what has been applied.
+/// A random entry whose time, epochs and sequence numbers are relative to the state that it will be applied to.
 #[derive(Clone, Debug)]
 pub(crate) struct EntryTemplate {
     step_ms: i64,
@@ -30,37 +30,38 @@ enum ContentTemplate {
 #[derive(Clone, Debug)]
 struct BatchTemplate {
     node: NodeId,
-    /// Another run than the open one, or the open one.
+    /// The epoch to use instead of the node's latest one.
     epoch_override: Option<Epoch>,
-    /// Away from the next in sequence.
+    /// The offset from the next valid sequence number. -1 gives a duplicate, and 1 a gap.
     seq_offset: i64,
     items: Vec<BatchItem>,
 }
 
+/// A leader command. The first number selects an epoch: 0 is the node's latest, 1 the next, and 2 the previous.
 #[derive(Clone, Debug)]
 enum LeaderCommandTemplate {
     Open(NodeId, u64),
     Suspend(NodeId, u64),
     Resume(NodeId, u64),
     Expire(NodeId, u64),
-    /// Its reservations are orphaned for so many milliseconds.
+    /// The last field is the grace period in milliseconds.
     Orphan(NodeId, u64, u64),
-    /// What it was given within so many milliseconds.
+    /// Revokes the reservations that were made within the last field's number of milliseconds.
     Revoke(NodeId, u64, u64),
     Literal(LeaderCommand),
 }
 
-/// Follows a log far enough to turn drafts into entries.
+/// Turns templates into entries, and keeps the clock for their timestamps.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EntryBuilder {
     clock: Timestamp,
 }
 
 impl EntryBuilder {
-    /// The draft as an entry behind what `machine` has applied.
+    /// Builds the entry that follows those that `machine` has applied.
     pub(crate) fn build(&mut self, template: &EntryTemplate, machine: &Machine) -> Entry {
         let step = template.step_ms.unsigned_abs();
-        // A new leader's clock may lag: its entries step back.
+        // A negative step simulates a new leader whose clock lags.
         let stamp = if template.step_ms < 0 {
             self.clock.before_ms(step)
         } else {
@@ -108,7 +109,7 @@ impl EntryBuilder {
                     node: *node,
                     epoch: Epoch(epoch),
                 };
-                // `off` 0 names the newest run, 1 the one after it, more some older one.
+                // An offset of 0 selects the latest epoch, 1 the next one, and a higher offset an older one.
                 let pick = |node: &NodeId, offset: u64| match offset {
                     0 | 1 => stamp(node, epoch_of(*node) + offset),
                     older => stamp(node, epoch_of(*node).saturating_sub(older - 1)),
@@ -154,7 +155,7 @@ impl EntryBuilder {
     }
 }
 
-/// Opens the three origins: what every log here begins with.
+/// Returns the first entry of every random log, which opens an incarnation for each of the three nodes.
 pub(crate) fn open_incarnations() -> Entry {
     let commands = (1..=3)
         .map(|node| LeaderCommand::OpenIncarnation(incarnation(node, 1)))
@@ -188,7 +189,7 @@ pub(crate) fn sessions(machine: &Machine) -> Vec<SessionId> {
     .collect()
 }
 
-/// A whole log.
+/// Generates a log whose length is in the range `entries`.
 pub(crate) fn log(entries: std::ops::Range<usize>) -> impl Strategy<Value = Vec<EntryTemplate>> {
     vec(entry_template(), entries)
 }
@@ -201,7 +202,7 @@ fn entry_template() -> impl Strategy<Value = EntryTemplate> {
     (step_ms(), content).prop_map(|(step_ms, content)| EntryTemplate { step_ms, content })
 }
 
-/// Around the whole seconds, where the edges are.
+/// Generates the time between two entries. It favors values near whole seconds, where timers become due.
 fn step_ms() -> impl Strategy<Value = i64> {
     prop_oneof![
         30 => Just(0_i64),
@@ -219,7 +220,7 @@ fn tube() -> impl Strategy<Value = TubeName> {
     select(tubes())
 }
 
-/// Most logs put a few dozen jobs; ids beyond the last are asked for too.
+/// Generates mostly low IDs, which probably exist, and some that may not have been assigned.
 fn job() -> impl Strategy<Value = JobId> {
     prop_oneof![5 => 1..8_u64, 2 => 0..30_u64].prop_map(JobId)
 }
@@ -324,7 +325,7 @@ fn leader_command() -> impl Strategy<Value = LeaderCommandTemplate> {
             .prop_map(|(node, offset, ms)| LeaderCommandTemplate::Revoke(node, offset, ms)),
         2 => Just(LeaderCommandTemplate::Literal(LeaderCommand::Tick)),
         2 => setting.prop_map(|setting| LeaderCommandTemplate::Literal(LeaderCommand::Set(setting))),
-        // Rare, because nothing happens on a node after it.
+        // Rarely retire a real node, because all its later batches are rejected.
         1 => prop_oneof![9 => Just(NodeId(9)), 1 => node()]
             .prop_map(|node| LeaderCommandTemplate::Literal(LeaderCommand::RetireNode(node))),
     ]

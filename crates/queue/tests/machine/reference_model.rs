@@ -1,5 +1,7 @@
-//! The machine's rules once more, in the simplest way that can be right: lists, linear scans, and
-//! beanstalkd's own dispatch loop after every event. Slow and obvious.
+//! A reference model of the state machine for plain tubes, which the differential test compares with the real one.
+//!
+//! It is written to be obviously correct instead of fast. It uses lists and linear scans, and runs beanstalkd's
+//! dispatch loop after every event.
 
 mod commands;
 mod leader;
@@ -34,9 +36,9 @@ struct Job {
 enum State {
     Ready,
     Delayed(Timestamp),
-    /// By whom, until when, which hold of all holds this is, and since when.
+    /// Holds the holder, deadline, sequence number and start time of the reservation.
     Reserved(SessionId, Timestamp, u64, Timestamp),
-    /// Which burial of all burials this is.
+    /// Holds the sequence number that orders buried jobs.
     Buried(u64),
 }
 
@@ -71,15 +73,15 @@ struct Node {
 pub(crate) struct ReferenceModel {
     pub(crate) now: Timestamp,
     jobs: Vec<Job>,
-    /// In order of creation.
+    /// The tubes in order of creation.
     tubes: Vec<Tube>,
-    /// In order of arrival.
+    /// The waiters in order of arrival.
     blocked_reserves: Vec<BlockedReserve>,
     nodes: Vec<Node>,
     retired: Vec<NodeId>,
     pub(crate) jobs_put: u64,
     tubes_created: u64,
-    /// The number of the last hold, burial or wait.
+    /// The last sequence number given to a reservation, blocked reserve or buried job.
     last_sequence: u64,
     job_timeouts: u64,
     puts_refused: bool,
@@ -145,9 +147,8 @@ impl ReferenceModel {
         std::mem::take(&mut self.events)
     }
 
-    // ---- time
-
-    /// All moments at which something happens: (moment, kind, id, index).
+    /// Returns all timers as (time, kind, ID). The kinds are 0 for a delay, 1 for a pause, 2 for a TTR, 3 for
+    /// `DEADLINE_SOON` and 4 for a reserve timeout.
     fn timers(&self) -> Vec<(Timestamp, u8, [u64; 3])> {
         let mut timers = vec![];
         for job in &self.jobs {
@@ -247,8 +248,7 @@ impl ReferenceModel {
             .min()
     }
 
-    // ---- dispatch (protocol 6.2)
-
+    /// Assigns ready jobs to waiters until no pair is left, most urgent job first (protocol 6.2).
     fn dispatch(&mut self) {
         loop {
             let mut ready: Vec<&Job> = self
@@ -315,8 +315,6 @@ impl ReferenceModel {
             .any(|n| (n.node, n.epoch) == (incarnation.node, incarnation.epoch) && n.suspended)
     }
 
-    // ---- tubes
-
     fn ensure_tube(&mut self, name: &TubeName) -> bool {
         if self.tube_mut(name).is_none() {
             if self.tubes.len() as u64 >= self.tubes_max {
@@ -352,8 +350,6 @@ impl ReferenceModel {
                 || jobs.iter().any(|job| job.tube == tube.name)
         });
     }
-
-    // ---- looking
 
     fn job_mut(&mut self, id: JobId) -> Option<&mut Job> {
         self.jobs.iter_mut().find(|job| job.id == id)

@@ -1,5 +1,5 @@
-//! A cluster on paper: several machines fed one log, with restarts from an image at random points
-//! and replays; no network, no disk, exact.
+//! Replay tests: machines that apply the same random log must be equal, even if they restart from stored rows or see a
+//! batch twice.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use trellis_types::JobId;
 
 use crate::random::{self, EntryBuilder};
 
-/// What a node keeps on disk: the rows that changes named, and nothing else.
+/// A model of a node's disk. It is updated only from the changes that `apply` reports.
 #[derive(Default)]
 struct StoredState {
     rows: BTreeMap<Key, Row>,
@@ -41,7 +41,7 @@ impl StoredState {
     }
 }
 
-/// A node that stops now and then and starts again from its mirror.
+/// A node that can restart from its stored state.
 struct Replica {
     machine: Machine,
     stored: StoredState,
@@ -61,7 +61,7 @@ impl Replica {
 }
 
 proptest! {
-    /// P7: the same applied index means the same state, by whatever way it was reached.
+    /// P7: replicas at the same applied index have the same state, however they reached it.
     #[test]
     fn replicas_that_restart_stay_equal(
         log in random::log(1..60),
@@ -85,7 +85,7 @@ proptest! {
         }
         prop_assert_eq!(restarting.machine.check(), Ok(()));
 
-        // The disk has a body for every job and a row for everything.
+        // The stored state has a body for every job, and every row except possibly that of `default`.
         for row in baseline.rows() {
             if let Row::Job(job) = &row {
                 prop_assert_eq!(
@@ -100,14 +100,14 @@ proptest! {
         }
         prop_assert!(restarting.stored.rows.len() as u64 <= baseline.rows().count() as u64);
 
-        // A third node joins late with a snapshot, the rows in another order.
+        // A third node loads a snapshot whose rows are in a different order.
         let mut rows: Vec<Row> = baseline.rows().collect();
         rows.reverse();
         let from_snapshot = Machine::load(rows).expect("the snapshot's rows are valid");
         prop_assert_eq!(&baseline, &from_snapshot);
         prop_assert_eq!(baseline.digest(), from_snapshot.digest());
 
-        // And a fourth reads the whole log from the start.
+        // A fourth node replays the whole log from the start.
         let mut from_log = Machine::new();
         for entry in &entries {
             from_log.apply(entry);
@@ -115,8 +115,8 @@ proptest! {
         prop_assert_eq!(&baseline, &from_log);
     }
 
-    /// P4: after a doubt a node sends again everything not yet applied, and more than that does no
-    /// harm: a batch is carried out once.
+    /// P4: after a stream fails, a node may resend batches that were already applied. Each batch must still take effect
+    /// only once.
     #[test]
     fn a_resent_batch_changes_nothing(log in random::log(1..40)) {
         let mut machine = Machine::new();
@@ -126,7 +126,7 @@ proptest! {
             let entry = builder.build(template, &machine);
             machine.apply(&entry);
             let EntryContent::Batches(batches) = &entry.content else { continue };
-            // What else is due comes first, so that only the batches could change anything.
+            // Fire any remaining timers first, so that only the resent batches could change the state.
             while machine.next_due().is_some_and(|at| at <= machine.now()) {
                 machine.apply(&Entry { timestamp: machine.now(), content: EntryContent::Batches(vec![]) });
             }

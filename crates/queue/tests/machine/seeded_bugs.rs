@@ -1,12 +1,12 @@
-//! What other systems got wrong, each in a story of its own: `cargo xtask seeded-bugs` plants these and
-//! looks here first.
+//! Tests for well-known bugs of other systems. `cargo xtask seeded-bugs` enables each bug and checks that its test
+//! fails.
 
 use trellis_queue::{BatchStatus, Machine};
 use trellis_types::JobId;
 
 use crate::fixture::{Fixture, put};
 
-/// A process that was started again and has nothing but its rows.
+/// Simulates a restart by rebuilding the machine from its rows.
 fn restart(fixture: &mut Fixture) {
     let rows: Vec<_> = fixture.machine.rows().collect();
     fixture.machine = Machine::load(rows).expect("the rows are valid");
@@ -70,7 +70,7 @@ fn a_closed_session_receives_no_jobs() {
 fn a_closed_session_releases_its_jobs_in_reservation_order() {
     let mut fixture = Fixture::new();
     let alice = fixture.new_session();
-    // So many that no accident brings them into this order.
+    // Use enough jobs that a random order is very unlikely to pass.
     let jobs: Vec<JobId> = (0..12).map(|_| fixture.put(alice, "mail")).collect();
     for job in &jobs {
         assert_eq!(fixture.try_reserve(alice, &["mail"]), Some(*job));

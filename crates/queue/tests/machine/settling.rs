@@ -1,11 +1,11 @@
-//! How a hold ends, and what comes after: release, burial, kick, delete.
+//! Tests of `release`, `bury`, `kick` and `delete`.
 
 use trellis_queue::{Command, CommandReply};
 use trellis_types::{JobId, Priority, Seconds};
 
 use crate::fixture::Fixture;
 
-/// 83, 86.
+/// Edges 83, 86.
 #[test]
 fn a_release_sets_priority_and_delay() {
     let mut fixture = Fixture::new();
@@ -35,7 +35,7 @@ fn a_release_sets_priority_and_delay() {
     );
 }
 
-/// 84.
+/// Edge 84.
 #[test]
 fn a_release_without_delay_goes_to_a_waiting_worker_at_once() {
     let mut fixture = Fixture::new();
@@ -48,7 +48,7 @@ fn a_release_without_delay_goes_to_a_waiting_worker_at_once() {
     assert_eq!(fixture.job(job).priority, Priority(3));
 }
 
-/// 85.
+/// Edge 85.
 #[test]
 fn only_the_holder_can_release_bury_or_touch() {
     let mut fixture = Fixture::new();
@@ -69,7 +69,7 @@ fn only_the_holder_can_release_bury_or_touch() {
     }
 }
 
-/// 87.
+/// Edge 87.
 #[test]
 fn buried_jobs_are_kicked_in_the_order_they_were_buried() {
     let mut fixture = Fixture::new();
@@ -94,7 +94,7 @@ fn buried_jobs_are_kicked_in_the_order_they_were_buried() {
     assert_eq!(fixture.job(order[0]).kicks, 1);
 }
 
-/// 88.
+/// Edge 88.
 #[test]
 fn bury_sets_the_priority_and_keeps_the_delay() {
     let mut fixture = Fixture::new();
@@ -116,7 +116,7 @@ fn bury_sets_the_priority_and_keeps_the_delay() {
     );
 }
 
-/// What is carried out in portions must not go on with delayed jobs behind the last buried one.
+/// A chunked kick must not continue with delayed jobs after the last buried one.
 #[test]
 fn a_kick_chunk_moves_either_buried_or_delayed_jobs() {
     let mut fixture = Fixture::new();
@@ -148,7 +148,7 @@ fn a_kick_chunk_moves_either_buried_or_delayed_jobs() {
     assert_eq!(fixture.state(delayed_job), "ready");
 }
 
-/// 89, 90.
+/// Edges 89, 90.
 #[test]
 fn a_kick_takes_delayed_jobs_only_when_none_is_buried() {
     let mut fixture = Fixture::new();
@@ -175,7 +175,7 @@ fn a_kick_takes_delayed_jobs_only_when_none_is_buried() {
     );
 }
 
-/// 91.
+/// Edge 91.
 #[test]
 fn a_kick_stays_in_its_tube_and_within_its_bound() {
     let mut fixture = Fixture::new();
@@ -192,7 +192,7 @@ fn a_kick_stays_in_its_tube_and_within_its_bound() {
     assert_eq!(fixture.state(job), "delayed");
 }
 
-/// 92.
+/// Edge 92.
 #[test]
 fn each_kicked_job_is_dispatched_before_the_next_is_kicked() {
     let mut fixture = Fixture::new();
@@ -213,7 +213,7 @@ fn each_kicked_job_is_dispatched_before_the_next_is_kicked() {
     assert_eq!(fixture.state(urgent), "ready");
 }
 
-/// 93.
+/// Edge 93.
 #[test]
 fn kick_job_works_on_buried_and_delayed_jobs_only() {
     let mut fixture = Fixture::new();
@@ -239,7 +239,7 @@ fn kick_job_works_on_buried_and_delayed_jobs_only() {
     );
 }
 
-/// 94, 95.
+/// Edges 94, 95.
 #[test]
 fn any_session_can_delete_an_unreserved_job() {
     let mut fixture = Fixture::new();

@@ -1,10 +1,10 @@
-//! Waiters of a node that is away.
+//! Tests of blocked reserves on a suspended node.
 
 use trellis_queue::{CommandReply, CommandStatus, LeaderCommand};
 
 use crate::fixture::{Fixture, incarnation, reserve};
 
-/// A dead node's waiters must not swallow jobs.
+/// Jobs assigned to the waiters of a dead node would be stuck there.
 #[test]
 fn the_waiters_of_a_suspended_node_are_skipped() {
     let mut fixture = Fixture::new();
@@ -34,7 +34,6 @@ fn the_waiters_of_a_suspended_node_are_skipped() {
     );
 }
 
-/// He kept his place in line meanwhile.
 #[test]
 fn a_resumed_waiter_keeps_its_position() {
     let mut fixture = Fixture::new();
@@ -51,7 +50,7 @@ fn a_resumed_waiter_keeps_its_position() {
     assert_eq!(fixture.take_received_job(bob), Some(job));
 }
 
-/// The best job first, each to the first in line for it.
+/// The most urgent job is assigned first, to the first waiter of its tube.
 #[test]
 fn a_resume_dispatches_the_best_jobs_across_watched_tubes() {
     let mut fixture = Fixture::new();
@@ -82,7 +81,6 @@ fn a_resume_dispatches_the_best_jobs_across_watched_tubes() {
     );
 }
 
-/// Not only the first job of a tube.
 #[test]
 fn a_resume_serves_all_waiters_of_a_tube() {
     let mut fixture = Fixture::new();
@@ -104,7 +102,7 @@ fn a_resume_serves_all_waiters_of_a_tube() {
     assert_eq!(fixture.state(jobs[2]), "ready");
 }
 
-/// A reserve of a suspended origin parks beside a ready job; a poll is decided as usual.
+/// Any other reserve of a suspended node blocks, even though a job is ready.
 #[test]
 fn on_a_suspended_node_only_a_zero_timeout_reserve_gets_a_job() {
     let mut fixture = Fixture::new();
@@ -124,7 +122,7 @@ fn on_a_suspended_node_only_a_zero_timeout_reserve_gets_a_job() {
     assert_eq!(fixture.take_received_job(bob), Some(second));
 }
 
-/// Not even beside a ready job is there anything to wait for: the warning is due at once.
+/// A job is ready, but a suspended node cannot take it, so the reserve gets `DEADLINE_SOON` instead of blocking.
 #[test]
 fn a_suspended_holder_in_the_safety_margin_gets_deadline_soon_at_once() {
     let mut fixture = Fixture::new();
@@ -140,7 +138,7 @@ fn a_suspended_holder_in_the_safety_margin_gets_deadline_soon_at_once() {
     );
 }
 
-/// Its due events go on.
+/// A suspension does not stop the waiters' timers.
 #[test]
 fn a_suspended_waiter_still_gets_timed_out_and_deadline_soon() {
     let mut fixture = Fixture::new();
@@ -159,7 +157,7 @@ fn a_suspended_waiter_still_gets_timed_out_and_deadline_soon() {
     assert_eq!(fixture.take_replies(bob), [CommandReply::DeadlineSoon]);
 }
 
-/// `TIMED_OUT` is said only when nothing is ready: a wait that was passed over is not over yet.
+/// `TIMED_OUT` would wrongly tell the client that no job is ready (ADR 0004).
 #[test]
 fn a_skipped_waiter_does_not_time_out_while_a_job_is_ready() {
     let mut fixture = Fixture::new();
@@ -181,12 +179,12 @@ fn a_skipped_waiter_does_not_time_out_while_a_job_is_ready() {
     );
     fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(remote));
     assert_eq!(fixture.take_received_job(bob), Some(job));
-    // Nothing is left for the other, and now that is the truth.
+    // No job is left for the second waiter, so its `TIMED_OUT` is now true.
     fixture.at(4).tick();
     assert_eq!(fixture.take_replies(carol), [CommandReply::TimedOut]);
 }
 
-/// Somebody else took it meanwhile.
+/// A client of another node reserves the job in the meantime.
 #[test]
 fn a_skipped_waiter_times_out_once_no_job_is_ready() {
     let mut fixture = Fixture::new();

@@ -1,4 +1,4 @@
-//! How long a tube exists, and what is waited for by name.
+//! Tests of when tubes are created and removed, and of waiters for tubes that do not exist.
 
 use trellis_queue::{Command, CommandReply, CommandStatus, LeaderCommand};
 
@@ -8,7 +8,7 @@ fn tube_names(fixture: &Fixture) -> Vec<&str> {
     fixture.machine.tubes().map(|name| name.as_str()).collect()
 }
 
-/// 113.
+/// Edge 113.
 #[test]
 fn the_default_tube_always_exists() {
     let mut fixture = Fixture::new();
@@ -25,7 +25,7 @@ fn the_default_tube_always_exists() {
     );
 }
 
-/// 113: in whatever state they are.
+/// Edge 113: a job in any state keeps its tube.
 #[test]
 fn a_tube_exists_while_it_has_jobs() {
     let mut fixture = Fixture::new();
@@ -47,7 +47,7 @@ fn a_tube_exists_while_it_has_jobs() {
     assert_eq!(tube_names(&fixture), ["default"]);
 }
 
-/// 113: a reference is what an origin sets for all its sessions together.
+/// Edge 113. An incarnation has one reference to a tube for all its sessions.
 #[test]
 fn a_tube_exists_while_an_incarnation_refers_to_it() {
     let mut fixture = Fixture::new();
@@ -114,7 +114,7 @@ fn ending_an_incarnation_removes_its_references() {
     );
 }
 
-/// 114.
+/// Edge 114.
 #[test]
 fn a_recreated_tube_has_new_counters() {
     let mut fixture = Fixture::new();
@@ -140,7 +140,7 @@ fn a_recreated_tube_has_new_counters() {
     );
 }
 
-/// 115: neither do reserve and kick.
+/// Edge 115.
 #[test]
 fn pause_kick_and_reserve_do_not_create_a_tube() {
     let mut fixture = Fixture::new();
@@ -153,7 +153,7 @@ fn pause_kick_and_reserve_do_not_create_a_tube() {
     assert_eq!(tube_names(&fixture), ["default"]);
 }
 
-/// The tube died while somebody waited for it; the next job brings it back, and he gets it.
+/// The tube is removed while a session waits for it. The next put creates it again, and the waiter gets the job.
 #[test]
 fn a_blocked_reserve_outlives_its_tube() {
     let mut fixture = Fixture::new();
@@ -179,7 +179,7 @@ fn a_new_tube_counts_existing_waiters() {
     assert_eq!(fixture.tube("mail").waiting, 1);
 }
 
-/// Of an origin, never Skipped, never dropped, whatever connection it travels under.
+/// A tube reference belongs to the incarnation, so it is not skipped even if a blocked session's connection submits it.
 #[test]
 fn a_tube_ref_is_applied_while_its_session_is_blocked() {
     let mut fixture = Fixture::new();

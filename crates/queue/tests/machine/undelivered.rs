@@ -1,4 +1,4 @@
-//! Reservations that no client was told of: by workers that had gone, and by nodes that were silent.
+//! Tests of reservations that no client received, because the client had disconnected or its node was unreachable.
 
 use trellis_queue::{
     Command, CommandReply, Event, FEATURE_LEVEL, LeaderCommand, Setting, UndeliveredJobs,
@@ -14,7 +14,7 @@ fn fixture_at_latest_level() -> Fixture {
 }
 
 impl Fixture {
-    /// A client goes; its node says what it had told it of by then.
+    /// Closes the session, and marks its reservations from `from_sequence` on as undelivered.
     fn close_undelivered_from(&mut self, session: SessionId, from_sequence: u64) {
         let undelivered = UndeliveredJobs {
             from_sequence: Some(from_sequence),
@@ -31,7 +31,7 @@ impl Fixture {
     }
 }
 
-/// He hung up, and his node had not heard of the put when it noticed.
+/// The client disconnects before the put is applied, but its session is closed in the log only afterwards.
 #[test]
 fn a_reservation_after_a_disconnect_is_not_counted() {
     let mut fixture = fixture_at_latest_level();
@@ -56,7 +56,7 @@ fn a_reservation_after_a_disconnect_is_not_counted() {
     assert_eq!(fixture.job(job).reserves, 1);
 }
 
-/// It was told of the second job and not of the first.
+/// The client received the second job, but not the first.
 #[test]
 fn a_node_can_list_undelivered_jobs_by_id() {
     let mut fixture = fixture_at_latest_level();
@@ -93,7 +93,7 @@ fn a_reservation_before_a_disconnect_is_counted() {
     assert_eq!(fixture.job(job).reserves, 1);
 }
 
-/// The node died with him in line, and it took a moment until the leader was sure.
+/// The node fails while its sessions are blocked, and they receive jobs until the leader suspends it.
 #[test]
 fn only_reservations_after_the_lease_expiry_are_revoked() {
     let mut fixture = fixture_at_latest_level();
@@ -147,7 +147,7 @@ fn only_reservations_after_the_lease_expiry_are_revoked() {
     assert_eq!(revoked, [(dave, first), (eve, second)]);
 }
 
-/// What was logged before the level rose must come out as it did.
+/// Entries that were written at an older feature level must keep their original effect.
 #[test]
 fn below_level_2_every_reservation_counts() {
     let mut fixture = Fixture::new();

@@ -1,10 +1,10 @@
-//! Waiting for a job, and the three ways in which it ends.
+//! Tests of blocked reserves: how they receive jobs, time out and are cancelled.
 
 use trellis_queue::{BatchStatus, Command, CommandReply, CommandStatus, Event};
 
 use crate::fixture::{Fixture, incarnation, put};
 
-/// 58.
+/// Edge 58.
 #[test]
 fn a_reserve_times_out_exactly_after_its_timeout() {
     let mut fixture = Fixture::new();
@@ -18,7 +18,7 @@ fn a_reserve_times_out_exactly_after_its_timeout() {
     assert_eq!(fixture.server().waiting, 0);
 }
 
-/// 59: put and delivery are one step; the put's answer stands before the delivery.
+/// Edge 59: one entry creates and reserves the job. The put's reply precedes the waiter's.
 #[test]
 fn a_put_goes_straight_to_a_waiting_worker() {
     let mut fixture = Fixture::new();
@@ -54,7 +54,7 @@ fn a_put_goes_straight_to_a_waiting_worker() {
     assert_eq!((tube.ready, tube.reserved, tube.waiting), (0, 1, 0));
 }
 
-/// 60.
+/// Edge 60.
 #[test]
 fn a_served_reserve_does_not_time_out_later() {
     let mut fixture = Fixture::new();
@@ -66,7 +66,7 @@ fn a_served_reserve_does_not_time_out_later() {
     assert_eq!(fixture.take_replies(bob), []);
 }
 
-/// 61, 119.
+/// Edges 61, 119.
 #[test]
 fn a_served_waiter_leaves_all_its_wait_queues() {
     let mut fixture = Fixture::new();
@@ -93,7 +93,7 @@ fn a_served_waiter_leaves_all_its_wait_queues() {
     );
 }
 
-/// 62 to 64 in our own way: first come, first served, over all nodes (docs/COMPAT.md).
+/// Unlike in beanstalkd (edges 62-64), waiters are served first come, first served, across all nodes (docs/COMPAT.md).
 #[test]
 fn waiters_are_served_in_arrival_order() {
     let mut fixture = Fixture::new();
@@ -110,7 +110,7 @@ fn waiters_are_served_in_arrival_order() {
     }
 }
 
-/// 65, 66: EndWait is what a node says when its client has half-closed.
+/// Edges 65, 66: a node submits `CancelReserve` when its client half-closes the connection.
 #[test]
 fn cancel_reserve_times_out_a_blocked_reserve_and_is_otherwise_ignored() {
     let mut fixture = Fixture::new();
@@ -134,7 +134,7 @@ fn cancel_reserve_times_out_a_blocked_reserve_and_is_otherwise_ignored() {
     assert_eq!(fixture.state(job), "ready");
 }
 
-/// The TTR of what is handed out after a stall begins when it is handed out.
+/// After a stall, the waiter's TTR starts when it receives the job, not when the previous TTR expired.
 #[test]
 fn a_stall_does_not_shorten_the_next_ttr() {
     let mut fixture = Fixture::new();
@@ -148,8 +148,7 @@ fn a_stall_does_not_shorten_the_next_ttr() {
     assert_eq!(fixture.job(job).timeouts, 1);
 }
 
-/// Due events come in order of their moment: a wait that ended first gets nothing of what became
-/// ready later, though both are learnt in one step.
+/// Timers fire in time order, even if one entry fires all of them.
 #[test]
 fn a_reserve_that_timed_out_before_the_job_was_ready_gets_no_job() {
     let mut fixture = Fixture::new();
@@ -166,8 +165,7 @@ fn a_reserve_that_timed_out_before_the_job_was_ready_gets_no_job() {
     assert_eq!(fixture.take_received_job(carol), Some(job));
 }
 
-/// At one moment: delayed → ready, pause over, TTR expired, margin, wait timed out. So a job that
-/// matures in the very millisecond in which the patience ends is delivered.
+/// A job that becomes ready in the same millisecond as the timeout is still delivered.
 #[test]
 fn on_a_tie_a_delay_ends_before_a_reserve_times_out() {
     let mut fixture = Fixture::new();
@@ -178,7 +176,7 @@ fn on_a_tie_a_delay_ends_before_a_reserve_times_out() {
     assert_eq!(fixture.take_received_job(bob), Some(job));
 }
 
-/// The same moment again, with all kinds that hand out jobs.
+/// All three timers are due at 1,001 ms, and each makes one job deliverable.
 #[test]
 fn on_a_tie_timers_fire_in_the_order_delay_pause_ttr() {
     let mut fixture = Fixture::new();
@@ -203,7 +201,7 @@ fn on_a_tie_timers_fire_in_the_order_delay_pause_ttr() {
     );
 }
 
-/// And a TTR that is over at the moment at which somebody's patience ends is in time for him.
+/// The waiter therefore still receives the job.
 #[test]
 fn on_a_tie_a_ttr_expires_before_a_reserve_times_out() {
     let mut fixture = Fixture::new();
@@ -215,7 +213,7 @@ fn on_a_tie_a_ttr_expires_before_a_reserve_times_out() {
     assert_eq!(fixture.take_received_job(bob), Some(job));
 }
 
-/// 69 for one who waits: the job that matures with the margin beats the warning.
+/// Edge 69, for a blocked reserve: a job that becomes ready as the safety margin begins is delivered.
 #[test]
 fn on_a_tie_a_delay_ends_before_deadline_soon() {
     let mut fixture = Fixture::new();
@@ -228,7 +226,7 @@ fn on_a_tie_a_delay_ends_before_deadline_soon() {
     assert_eq!(fixture.take_received_job(alice), Some(job));
 }
 
-/// 116, 117.
+/// Edges 116, 117.
 #[test]
 fn a_disconnect_releases_jobs_in_reservation_order() {
     let mut fixture = Fixture::new();
@@ -249,7 +247,7 @@ fn a_disconnect_releases_jobs_in_reservation_order() {
     assert_eq!((view.state, view.releases, view.timeouts), ("ready", 0, 0));
 }
 
-/// 118: and what one leaves behind is not handed to one's own wait.
+/// Edge 118. The session's blocked reserve is removed before its jobs are released.
 #[test]
 fn a_closing_session_does_not_receive_its_own_released_jobs() {
     let mut fixture = Fixture::new();
@@ -267,7 +265,6 @@ fn a_closing_session_does_not_receive_its_own_released_jobs() {
     );
 }
 
-/// One wait per name, even if a watch list says it twice.
 #[test]
 fn a_duplicate_in_the_watch_list_counts_once() {
     let mut fixture = Fixture::new();
@@ -280,7 +277,7 @@ fn a_duplicate_in_the_watch_list_counts_once() {
     assert_eq!(fixture.tube("mail").waiting, 0);
 }
 
-/// Nobody can send an empty watch list; if one comes it is nobody's job that it waits for.
+/// A client cannot have an empty watch list, but the state machine must still handle one.
 #[test]
 fn a_reserve_with_an_empty_watch_list_gets_no_job() {
     let mut fixture = Fixture::new();

@@ -1,3 +1,16 @@
+//! Encodes, validates and decodes batches of client commands.
+//!
+//! A batch is the protobuf message `Batch`, written by hand so that its header has a fixed layout. A node can then
+//! append commands to one buffer and fill in the header last, and the leader can validate the batch without decoding
+//! the commands. The same bytes go to the leader and into the log (design 5).
+//!
+//! ```text
+//! offset  0    5      10    19     28   37
+//!         crc  level  node  epoch  seq  items...
+//! ```
+//!
+//! Each header field is a one-byte tag and a little-endian integer. The CRC-32C covers everything from offset 5.
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
 use trellis_queue::{Batch, BatchItem, FEATURE_LEVEL};
@@ -5,7 +18,7 @@ use trellis_types::{Epoch, IncarnationId, NodeId, limits};
 
 use super::item;
 
-// The fixed head of a batch: protobuf fields 1 to 5, each a tag and a value of fixed width.
+// The tags of the header fields (protobuf fields 1 to 5), and the offsets of those tags.
 const CRC_TAG: u8 = 0x0d;
 const LEVEL_TAG: u8 = 0x15;
 const NODE_TAG: u8 = 0x19;
@@ -16,54 +29,52 @@ const NODE_OFFSET: usize = 10;
 const EPOCH_OFFSET: usize = 19;
 const SEQ_OFFSET: usize = 28;
 const HEADER_BYTES: usize = 37;
-/// What a batch needs at least: that of the first release.
+/// The lowest feature level that a batch declares, which is that of the first release.
 const LEVEL_MIN: u32 = 1;
-/// Tag of field 15, an item.
+/// The tag of field 15, which holds an item.
 const ITEM_TAG: u8 = 0x7a;
 
-/// Why some bytes are no batch, or no leader's command.
+/// The reason why bytes are not a valid batch or leader command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The head is not what a batch starts with, or an item goes past the end.
+    /// The header is malformed, or the rest is not a sequence of complete items.
     #[error("invalid batch: {0}")]
     Layout(&'static str),
-    /// The bytes are not those that were encoded.
     #[error("checksum {found:08x} instead of {expected:08x}")]
     Checksum {
-        /// As the frame says.
+        /// The checksum in the header.
         expected: u32,
-        /// As the bytes are.
+        /// The checksum of the received bytes.
         found: u32,
     },
-    /// A newer binary made it.
+    /// The batch requires a feature level that this binary does not support.
     #[error("feature level {0} is not supported")]
     UnsupportedLevel(u32),
-    /// More items than a batch may have.
+    /// The batch has more than [`limits::BATCH_COMMANDS_MAX`] items.
     #[error("{0} commands in one batch")]
     TooManyItems(usize),
-    /// Not the protobuf message that it should be.
+    /// A leader command is not valid protobuf, or is unknown to this binary.
     #[error("undecodable: {0}")]
     Undecodable(String),
 }
 
-/// What a sound batch says of itself.
+/// The identity and size of a batch that has passed [`check_batch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// Whose it is.
+    /// The incarnation that sent the batch.
     pub incarnation: IncarnationId,
-    /// Its number among that origin's.
+    /// The batch's sequence number within that incarnation.
     pub seq: u64,
-    /// How many commands it has.
+    /// The number of commands in the batch.
     pub commands: usize,
 }
 
-/// Grows one batch in place: every command is encoded once, straight into the bytes that log and
-/// wire will carry.
+/// Builds a batch incrementally. Each command is encoded once, directly into the buffer that is sent to the leader.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
     buffer: BytesMut,
     commands: usize,
-    /// The highest that a command in it needs.
+    /// The highest feature level that any of the commands requires.
     level: u32,
 }
 
@@ -74,7 +85,6 @@ impl Default for BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty batch.
     pub fn new() -> Self {
         Self {
             buffer: BytesMut::new(),
@@ -83,8 +93,8 @@ impl BatchBuilder {
         }
     }
 
-    /// Adds one command. Bounds are the caller's business ([`limits::BATCH_COMMANDS_MAX`],
-    /// [`limits::BATCH_BYTES_MAX`]): a single larger command travels alone.
+    /// Appends a command. The caller must enforce [`limits::BATCH_COMMANDS_MAX`] and [`limits::BATCH_BYTES_MAX`],
+    /// except that a single command may exceed the byte limit.
     pub fn push(&mut self, item: &BatchItem) {
         if self.buffer.is_empty() {
             self.buffer.resize(HEADER_BYTES, 0);
@@ -98,22 +108,22 @@ impl BatchBuilder {
         self.level = self.level.max(item.command.level());
     }
 
-    /// Bytes so far, head included.
+    /// The encoded size so far, including the header.
     pub fn bytes(&self) -> usize {
         self.buffer.len().max(HEADER_BYTES)
     }
 
-    /// Commands so far.
+    /// The number of commands so far.
     pub fn commands(&self) -> usize {
         self.commands
     }
 
-    /// Whether nothing was pushed.
     pub fn is_empty(&self) -> bool {
         self.commands == 0
     }
 
-    /// Seals the batch. From here on its bytes never change (design 5).
+    /// Writes the header and returns the encoded batch. Its bytes must not change afterwards, even if it is resent
+    /// (design 5).
     pub fn finish(mut self, incarnation: IncarnationId, seq: u64) -> Bytes {
         if self.buffer.is_empty() {
             self.buffer.resize(HEADER_BYTES, 0);
@@ -134,7 +144,6 @@ impl BatchBuilder {
     }
 }
 
-/// The bytes of a whole batch.
 pub fn encode_batch(batch: &Batch) -> Bytes {
     let mut builder = BatchBuilder::new();
     for item in &batch.items {
@@ -143,12 +152,9 @@ pub fn encode_batch(batch: &Batch) -> Bytes {
     builder.finish(batch.incarnation, batch.seq)
 }
 
-/// What a leader checks before it proposes a batch: frame, lengths, checksum, level. No item is
-/// decoded.
+/// Validates the layout, checksum, feature level and item count of a batch, without decoding its items.
 ///
-/// # Errors
-///
-/// [`BadFrame`]; such a batch must not enter the log.
+/// The leader calls this before it proposes a batch. A batch that fails must not enter the log.
 pub fn check_batch(frame: &Bytes) -> Result<BatchHeader, FrameError> {
     let (incarnation, seq) = parse_header(frame)?;
     let expected = u32_at(frame, 1);
@@ -178,15 +184,14 @@ pub fn check_batch(frame: &Bytes) -> Result<BatchHeader, FrameError> {
     })
 }
 
-/// The commands of a batch. Bodies are slices of `frame`, not copies. An item that cannot be
-/// decoded becomes [`Command::Undecodable`](trellis_queue::Command::Undecodable): a refusal that
-/// every node decides equally.
+/// Decodes a batch. Job bodies are slices of `frame`, not copies.
 ///
-/// The checksum is not looked at again: the entry that carried the batch has its own.
+/// An invalid item becomes [`Command::Undecodable`](trellis_queue::Command::Undecodable), which every node rejects in
+/// the same way. The checksum is not verified again, because the log entry that contains the batch has its own.
 ///
 /// # Errors
 ///
-/// [`BadFrame::Layout`]; a leader's [`check_batch`] has refused such a batch before.
+/// [`FrameError::Layout`], which cannot occur for a batch that has passed [`check_batch`].
 pub fn decode_batch(frame: Bytes) -> Result<Batch, FrameError> {
     let (incarnation, seq) = parse_header(&frame)?;
     let mut decoded = Vec::new();
@@ -237,14 +242,14 @@ fn u64_at(frame: &[u8], offset: usize) -> u64 {
     u64::from_le_bytes(raw)
 }
 
-/// Walks over the items of a frame without looking into them.
+/// Iterates over the items of an encoded batch without decoding them.
 struct ItemCursor<'a> {
     frame: &'a [u8],
     offset: usize,
 }
 
 impl ItemCursor<'_> {
-    /// From where to where the next item goes.
+    /// Returns the start and end offsets of the next item, or `None` at the end of the batch.
     fn next(&mut self) -> Result<Option<(usize, usize)>, FrameError> {
         let Some(tag) = self.frame.get(self.offset) else {
             return Ok(None);
@@ -388,7 +393,7 @@ mod tests {
         for length in 0..valid.len() {
             let frame = valid.slice(..length);
             assert!(check_batch(&frame).is_err(), "{length} bytes passed");
-            // A committed frame is sound; this only must not panic.
+            // Only validated frames are committed, so the result does not matter here, as long as there is no panic.
             let _ = decode_batch(frame);
         }
     }
@@ -419,7 +424,7 @@ mod tests {
             items: vec![put(b"a")],
         })
         .to_vec();
-        // An item of connection 5 with an unknown command, and one of rubbish.
+        // Append an item of connection 5 with a truncated, unknown command, and an item of garbage.
         frame.extend([ITEM_TAG, 4, 0x08, 5, 0xfa, 0x07]);
         frame.extend([ITEM_TAG, 3, 0xff, 0xff, 0xff]);
         let batch = decode_batch(frame.into()).expect("the frame's layout is valid");

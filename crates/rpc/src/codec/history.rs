@@ -1,11 +1,16 @@
-//! Message history as keys and values of an ordered map (docs/adr/0019).
+//! Encodes message history as the keys and values of an ordered map (ADR 0019).
 //!
 //! ```text
-//! segment  0               !job  !position   the record, with the body
-//! segment  1  term hash    !job  !position   empty; one for the key and each label of an exit
+//! key                                        value
+//! segment  0               !job  !position   the record, with the body if it is kept
+//! segment  1  term hash    !job  !position   empty
 //! ```
 //!
-//! Numbers are big-endian. The inverted ones make a forward scan return the newest messages first.
+//! The second form is an index entry. When a message leaves its queue, the record gets one for the message's key and
+//! one for each label.
+//!
+//! Numbers are big-endian. Those marked `!` are inverted, so that a forward scan of a segment returns the highest
+//! message IDs first.
 
 use std::ops::Range;
 
@@ -27,12 +32,12 @@ use super::{
 };
 use crate::pb::{self, history_record::Reason};
 
-/// The place of a record within its segment.
+/// Identifies a history record within its segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordId {
-    /// The message.
+    /// The message ID.
     pub job: JobId,
-    /// See [`FiledRecord::position`].
+    /// The record's position in its segment, counted from 0.
     pub position: u64,
 }
 
@@ -48,7 +53,7 @@ impl RecordId {
         }
     }
 
-    /// The ID with which the key of a record or of an index entry ends.
+    /// Extracts the ID from the key of a record or index entry. Returns `None` if the key is too short.
     pub fn from_key(key: &[u8]) -> Option<Self> {
         let (rest, position) = key.split_last_chunk()?;
         Some(Self {
@@ -58,24 +63,25 @@ impl RecordId {
     }
 }
 
-/// What an index entry stands for. Terms can collide, so a reader must check the record.
+/// The hash of a message key or label, under which the index lists a record. Hashes can collide, so a reader must check
+/// the record itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexTerm(u32);
 
 impl IndexTerm {
-    /// A message key.
+    /// Returns the term for a message key.
     pub fn key(key: &str) -> Self {
         Self(crc32c::crc32c(key.as_bytes()))
     }
 
-    /// A label.
+    /// Returns the term for a label.
     pub fn label(name: &str, value: &str) -> Self {
         let prefix = crc32c::crc32c_append(crc32c::crc32c(name.as_bytes()), &[0]);
         Self(crc32c::crc32c_append(prefix, value.as_bytes()))
     }
 }
 
-/// The key of a record or, with a term, of an index entry.
+/// Returns the storage key of a record or, if `term` is given, of its index entry for that term.
 pub fn key(segment: u64, term: Option<IndexTerm>, id: RecordId) -> Vec<u8> {
     let mut key = Vec::with_capacity(29);
     key.extend(segment.to_be_bytes());
@@ -86,12 +92,13 @@ pub fn key(segment: u64, term: Option<IndexTerm>, id: RecordId) -> Vec<u8> {
     key
 }
 
-/// All keys of a segment.
+/// Returns the range that contains all records and index entries of a segment.
 pub fn segment_key_range(segment: u64) -> Range<Vec<u8>> {
     segment.to_be_bytes().to_vec()..(segment + 1).to_be_bytes().to_vec()
 }
 
-/// Passes the keys and values of a record to `put`. `body` is empty unless the record keeps one.
+/// Calls `put` with the key and value of a record and of each of its index entries. `body` must be empty unless the
+/// record keeps the body.
 pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, Vec<u8>)) {
     let record = &stored.record;
     let id = RecordId {
@@ -114,11 +121,7 @@ pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, 
     }
 }
 
-/// Returns a record and its body, which is empty unless it was kept.
-///
-/// # Errors
-///
-/// The value is damaged.
+/// Decodes the value of a record of message `job`. The returned body is empty unless it was kept.
 pub fn decode(job: JobId, value: &[u8]) -> Result<(HistoryRecord, Bytes), RowError> {
     let invalid = || RowError(format!("a history record of message {job} is damaged"));
     let value = pb::HistoryRecord::decode(value).map_err(|_| invalid())?;

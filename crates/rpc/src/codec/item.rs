@@ -1,3 +1,8 @@
+//! Encodes and decodes the items of a batch. An item is one command and the ID of the connection that sent it.
+//!
+//! This is the hot path, so the encoder is written by hand: the generated one would need a copy of every tube name
+//! first. Decoding uses the generated code, so the round-trip test checks the encoder against `queue.proto`.
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::{
     Message,
@@ -9,7 +14,7 @@ use trellis_types::{ConnectionId, JobId, Priority, Seconds, TubeName};
 use super::{managed, worker};
 use crate::pb;
 
-/// The bytes of one item, as they stand in a batch.
+/// Encodes one item, without the tag and length that precede it in a batch.
 pub fn encode_item(item: &BatchItem) -> Bytes {
     let mut buffer = BytesMut::with_capacity(encoded_len(item));
     encode_into(item, &mut buffer);
@@ -37,7 +42,7 @@ pub(super) fn encode_into(item: &BatchItem, buffer: &mut BytesMut) {
     buffer.uint(CLAIMS_FIELD, is_claim(item).into());
 }
 
-/// The number of the field `Item.claims`.
+/// The number of the protobuf field that marks a command as a claim.
 const CLAIMS_FIELD: u32 = 25;
 
 fn is_claim(item: &BatchItem) -> bool {
@@ -50,7 +55,8 @@ fn command_len(command: &Command) -> usize {
     length.0
 }
 
-/// Which field of `Item` carries the command; none for what never was one.
+/// Returns the number of the protobuf field that carries `command`, or `None` for [`Command::Undecodable`], which has
+/// none.
 fn field_number(command: &Command) -> Option<u32> {
     Some(match command {
         Command::Put { .. } => 2,
@@ -81,9 +87,8 @@ fn field_number(command: &Command) -> Option<u32> {
     })
 }
 
-/// The fields of a command, named once and used twice: to measure and to write. Written by hand
-/// because the generated messages would have every name and body copied first; the tests read the
-/// result with the generated ones.
+/// Writes the protobuf fields of a command to `out`. This runs twice per encoding: once to measure the length and once
+/// to write the bytes.
 fn write_fields(command: &Command, out: &mut impl FieldWriter) {
     match command {
         Command::Put {
@@ -165,7 +170,8 @@ fn write_fields(command: &Command, out: &mut impl FieldWriter) {
         }
         Command::Claim(command) => write_fields(command, out),
         Command::KeepPause(tube) => out.bytes(1, tube.as_str().as_bytes()),
-        // Their bodies are not copied either: the messages share them.
+        // The remaining commands use the generated encoders. Their bodies are reference-counted, so the conversion does
+        // not copy them.
         Command::SetQueue(set) => out.message(&pb::SetQueue::from(&**set)),
         Command::DropQueue(drop) => out.message(&pb::DropQueue::from(&**drop)),
         Command::Send(send) => out.message(&pb::SendCommand::from(&**send)),
@@ -178,12 +184,13 @@ fn write_fields(command: &Command, out: &mut impl FieldWriter) {
     }
 }
 
-/// Where fields go. Like every proto3 encoder, `uint` and `bytes` leave out what is the default.
+/// A destination for protobuf fields. As in any proto3 encoder, `uint` and `bytes` omit default values.
 trait FieldWriter {
+    /// Writes an integer even if it is 0, as optional and repeated fields require.
     fn uint_present(&mut self, field_number: u32, value: u64);
     fn bytes(&mut self, field_number: u32, value: &[u8]);
 
-    /// All fields of a message.
+    /// Writes all fields of `message`, without a tag or length of its own.
     fn message(&mut self, message: &impl Message);
 
     fn uint(&mut self, field_number: u32, value: u64) {
@@ -193,6 +200,7 @@ trait FieldWriter {
     }
 }
 
+/// Counts the bytes that the fields would take.
 struct LengthCounter(usize);
 
 impl FieldWriter for LengthCounter {
@@ -230,7 +238,7 @@ impl FieldWriter for BytesMut {
     }
 }
 
-/// Never fails: what is no command is [`Command::Undecodable`].
+/// Decodes an item. This cannot fail: an invalid or unknown command becomes [`Command::Undecodable`].
 pub(super) fn decode(raw: Bytes) -> BatchItem {
     let connection = leading_connection(&raw);
     match pb::BatchItem::decode(raw) {
@@ -252,7 +260,8 @@ pub(super) fn decode(raw: Bytes) -> BatchItem {
     }
 }
 
-/// The connection stands first, so that it is known even of an item that is rubbish behind it.
+/// Reads the connection ID, which is the first field, so that a client gets a reply even if the rest of its item is
+/// invalid.
 fn leading_connection(raw: &[u8]) -> ConnectionId {
     match raw {
         [0x08, rest @ ..] => ConnectionId(decode_varint(&mut &*rest).unwrap_or(0)),

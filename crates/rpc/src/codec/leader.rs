@@ -1,3 +1,5 @@
+//! Converts leader commands and incarnation IDs to and from protobuf.
+
 use bytes::Bytes;
 use prost::Message;
 use trellis_queue::{LeaderCommand, Setting};
@@ -6,7 +8,6 @@ use trellis_types::{Epoch, GroupId, IncarnationId, NodeId, Timestamp, TubeName};
 use super::{FrameError, decode_routing_table};
 use crate::pb::{self, leader_command::Command, setting::Value};
 
-/// The bytes of one command of the leader.
 pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
     let command = match command {
         LeaderCommand::OpenIncarnation(incarnation) => {
@@ -64,11 +65,11 @@ pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
     .into()
 }
 
-/// The command of the leader that `raw` is.
+/// Decodes a leader command.
 ///
 /// # Errors
 ///
-/// [`BadFrame::Undecodable`] if it is none that this binary knows.
+/// [`FrameError::Undecodable`] if the bytes are malformed or this binary does not know the command.
 pub fn decode_leader_command(raw: &Bytes) -> Result<LeaderCommand, FrameError> {
     let unknown = || FrameError::Undecodable("unknown leader command".into());
     let decoded = pb::LeaderCommand::decode(raw.clone())

@@ -1,4 +1,5 @@
-//! Between [`trellis_queue`] and protobuf: batches, the leader's commands, rows.
+//! Converts the types of [`trellis_queue`] to and from protobuf: batches, leader commands, state rows and message
+//! history.
 
 mod batch;
 pub mod history;

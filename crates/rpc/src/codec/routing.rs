@@ -1,3 +1,5 @@
+//! Converts the routing table to and from protobuf.
+
 use trellis_queue::{GroupEntry, RoutingRule, RoutingTable};
 use trellis_types::GroupId;
 
@@ -30,7 +32,7 @@ impl From<&RoutingTable> for pb::RoutingTable {
     }
 }
 
-/// `None` if it names a group that there can't be.
+/// Returns `None` if a group number does not fit in 16 bits.
 pub fn decode_routing_table(table: pb::RoutingTable) -> Option<RoutingTable> {
     let number = |number: u32| u16::try_from(number).ok().map(GroupId);
     let numbers = |list: Vec<u32>| list.into_iter().map(number).collect::<Option<Vec<_>>>();

@@ -1,3 +1,5 @@
+//! Converts the rows of the state machine to and from protobuf, the form in which they are stored and backed up.
+
 use bytes::Bytes;
 use prost::Message;
 use trellis_queue::{
@@ -12,17 +14,16 @@ use trellis_types::{
 use super::{decode_routing_table, history, managed, worker};
 use crate::pb::{self, job_row::State, row::Row as Proto};
 
-/// Why some bytes are no row.
+/// A stored row or history record cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid row: {0}")]
 pub struct RowError(pub(super) String);
 
-/// The bytes of one row of the machine's image.
 pub fn encode_row(row: &Row) -> Vec<u8> {
     to_proto(row).encode_to_vec()
 }
 
-/// Appends the bytes of one row to `text`.
+/// Appends the encoding of `row` to `out`.
 pub fn append_row(row: &Row, out: &mut Vec<u8>) {
     let message = to_proto(row);
     out.reserve(message.encoded_len());
@@ -65,11 +66,7 @@ fn to_proto(row: &Row) -> pb::Row {
     pb::Row { row: Some(row) }
 }
 
-/// The row that `raw` is.
-///
-/// # Errors
-///
-/// [`BadRow`]; such a state is damaged or of a newer binary.
+/// Decodes a row. An error means that the row is corrupt or was written by a newer binary.
 pub fn decode_row(raw: &[u8]) -> Result<Row, RowError> {
     let row = pb::Row::decode(raw).map_err(|error| RowError(error.to_string()))?;
     Ok(match row.row.ok_or_else(|| missing("kind"))? {

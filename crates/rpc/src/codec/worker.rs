@@ -1,4 +1,4 @@
-//! Worker identities as protobuf.
+//! Converts [`WorkerInfo`] to and from protobuf.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ pub(super) fn encode(worker: &WorkerInfo) -> pb::WorkerInfo {
     }
 }
 
-/// `None` if the protocol is unknown.
+/// Returns `None` if the protocol is unknown.
 pub(super) fn decode(worker: pb::WorkerInfo) -> Option<Arc<WorkerInfo>> {
     use Protocol::{Beanstalk, Http, Sqs, WebSocket, Webhook};
 

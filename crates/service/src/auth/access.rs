@@ -22,18 +22,19 @@ use super::{
 
 /// The identity of a caller without a token.
 const ANONYMOUS: &str = "-";
-/// How long a request may use a verification. Together with the token cache, this stays below two seconds.
+/// After this time, a request in progress must verify its token again. Together with the token cache's normal TTL, this
+/// makes a revocation take effect within two seconds.
 const VERIFICATION_TTL: Duration = Duration::from_millis(500);
 
 /// Which clients of a port need a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TokenPolicy {
-    /// None: every client has all permissions.
+    /// No client needs a token: the port trusts all of them.
     #[default]
     Nobody,
-    /// All except those on this machine.
+    /// All clients need a token, except those that connect directly from this machine.
     Remote,
-    /// All clients.
+    /// All clients need a token.
     All,
 }
 
@@ -49,25 +50,26 @@ struct Inner {
     refused_requests: RateLimitedLog,
 }
 
-/// The sender of a request.
+/// The sender of a request, with its token and permissions.
 #[derive(Clone)]
 pub struct Caller {
     control: AccessControl,
     address: IpAddr,
-    /// It has all permissions without a token.
+    /// Whether the port's policy grants the caller all permissions without a token.
     is_trusted: bool,
     is_forwarded: bool,
     /// False on a connection that is accepted only for one short request.
     may_wait: bool,
-    /// The ID of its token, [`ANONYMOUS`], or empty if an older group forwarded the request.
+    /// The ID of the caller's token, or [`ANONYMOUS`]. It is empty if the ID is unknown, as in a request that an older
+    /// release forwarded.
     identity: String,
-    /// The name that it gave itself as a worker, if any.
+    /// The worker name that the client sent in a header; empty if it sent none.
     worker_name: String,
     authenticated_at: Instant,
     token: Result<Arc<TokenRecord>, TokenError>,
 }
 
-/// A missing permission.
+/// The caller lacks a permission or a valid token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PermissionError {
     code: Code,
@@ -104,7 +106,8 @@ impl AccessControl {
         admits
     }
 
-    /// Identifies a caller. Only the tokens of the access file are recognized.
+    /// Identifies a caller. Only the tokens of the access file are recognized; the `Authenticator` adds the replicated
+    /// ones.
     pub fn caller(&self, address: SocketAddr, headers: &HeaderMap) -> Caller {
         let token = match &self.0.file {
             Some(file) => file.bearer(headers),
@@ -146,7 +149,7 @@ impl AccessControl {
         let identity = key_id.and_then(token_file::token_id_of_key);
         let caller = self.caller(address, headers);
         match caller.is_trusted {
-            // No signature is verified, so the key proves nothing.
+            // The signature of a trusted client is not verified, so its access key ID does not identify it.
             true => Caller {
                 token: Err(TokenError::Missing),
                 identity: ANONYMOUS.to_owned(),
@@ -160,8 +163,10 @@ impl AccessControl {
         }
     }
 
-    /// Checks the permission to download a backup. A port without tokens grants it only to local programs, and only if
-    /// `is_direct`: a web page could use DNS rebinding to make a local browser send the request.
+    /// Checks the permission to download a backup.
+    ///
+    /// A port that requires no tokens grants it without one only to programs on this machine, and only if `is_direct`.
+    /// Otherwise a web page could use DNS rebinding to make a local browser send the request.
     pub fn check_backup(
         &self,
         address: SocketAddr,
@@ -191,7 +196,7 @@ impl fmt::Debug for AccessControl {
     }
 }
 
-/// Logs the refusals of forwarded requests.
+/// The access rules of callers that use no port of this node. Only its log of refusals is used.
 static PEER_ACCESS: LazyLock<AccessControl> = LazyLock::new(AccessControl::default);
 
 /// With one of these headers, the connection's address is not the client's.
@@ -237,23 +242,23 @@ impl Caller {
         Err(denied)
     }
 
-    /// Moving messages into a queue requires the permission to send to it.
+    /// Checks the permission to send to `queue`, which is also required to move messages into it.
     pub(crate) fn check_send(&self, queue: &str) -> Result<(), Problem> {
         Ok(self.check(Permission::Queue(Access::Produce, queue))?)
     }
 
-    /// Whether the caller is identified without the replicated tokens.
+    /// Whether the port trusts the caller, or the caller has a valid token.
     pub fn is_identified(&self) -> bool {
         self.is_trusted || self.token.is_ok()
     }
 
-    /// Verifies the request's token against a replicated entry.
+    /// Verifies the request's bearer token against `entry`, a replicated token in the syntax of the access file.
     pub(crate) fn with_entry(mut self, entry: &str, headers: &HeaderMap) -> Self {
         self.token = token_file::bearer_in(entry, headers);
         self
     }
 
-    /// Looks up its access key in a replicated entry.
+    /// As [`Self::with_entry`], for an access key ID.
     pub(crate) fn with_key_entry(mut self, entry: &str, key_id: &str) -> Self {
         self.token = token_file::access_key_in(entry, key_id);
         self
@@ -273,7 +278,7 @@ impl Caller {
             == other.token.as_ref().map(|entry| &entry.permissions)
     }
 
-    /// Logs that its request was refused. `reason` must not contain secrets.
+    /// Logs that a request of this caller was refused. `reason` must not contain secrets.
     pub fn log_refusal(&self, reason: &str) {
         self.control
             .0
@@ -295,22 +300,22 @@ impl Caller {
         }
     }
 
-    /// See [`Self::without_waiting`].
+    /// Whether the caller's connection may be kept for a long poll or a worker session.
     pub fn may_wait(&self) -> bool {
         self.may_wait
     }
 
-    /// Whether its token was verified so long ago that it may have been revoked since.
+    /// Whether the token must be verified again, because it may have been revoked since the last check.
     pub fn is_stale(&self) -> bool {
         !self.is_trusted && self.authenticated_at.elapsed() > VERIFICATION_TTL
     }
 
-    /// The owner of its idempotency keys, if known.
+    /// The identity to which the caller's idempotency keys are scoped, if it is known.
     pub fn identity(&self) -> Option<&str> {
         Some(self.identity.as_str()).filter(|identity| !identity.is_empty())
     }
 
-    /// The owner of its share of a budget: its token or, without one, its address.
+    /// The name under which budgets are charged: the ID of the caller's token or, without one, its IP address.
     pub fn budget_owner(&self) -> String {
         match self
             .identity()
@@ -321,7 +326,7 @@ impl Caller {
         }
     }
 
-    /// Encodes the caller for another group.
+    /// Encodes the caller and its permissions for a request that is forwarded to another group.
     pub(crate) fn to_peer(&self) -> ForwardedCaller {
         let permissions = match &self.token {
             _ if self.is_trusted => Permissions::all().names(),
@@ -337,7 +342,7 @@ impl Caller {
         }
     }
 
-    /// This node, when it sends a request of its own to another group.
+    /// The caller for a request that this node makes itself. It has all permissions.
     pub fn node() -> Self {
         let entry = TokenRecord::verified("a node of another group".to_owned(), Permissions::all());
         Self {
@@ -379,7 +384,7 @@ impl Caller {
         self.token.as_ref().map_or("-", |token| &token.name)
     }
 
-    /// How it appears in lists of workers and in history.
+    /// Describes the caller for the lists of workers and for the message history.
     pub fn as_worker(&self, protocol: Protocol) -> Arc<WorkerInfo> {
         let token = Some(self.name()).filter(|name| *name != ANONYMOUS);
         Arc::new(WorkerInfo {
@@ -396,14 +401,14 @@ impl Caller {
     }
 }
 
-/// A pull is never refused for its worker's name, so the name is cleaned and truncated instead.
+/// Removes control characters and truncates the text, so that a pull need not be refused for its worker's name.
 fn sanitize_worker_text(text: &str) -> String {
     let mut text = text.replace(char::is_control, "");
     text.truncate(text.floor_char_boundary(limits::WORKER_TEXT_BYTES_MAX));
     text
 }
 
-/// The ID of a request's token.
+/// Extracts the ID from a request's bearer token, without verifying the token.
 pub(crate) fn token_id(headers: &HeaderMap) -> Option<&str> {
     let token = token_file::bearer(headers).ok()?;
     Some(token.strip_prefix("trl_")?.split_once('_')?.0)

@@ -1,4 +1,4 @@
-//! Authentication against both token stores.
+//! Authenticates clients against the access file and the replicated tokens.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -36,7 +36,8 @@ impl Authenticator {
         }
     }
 
-    /// Fails only if the token cannot be looked up. An invalid token yields a caller without permissions.
+    /// Identifies a caller. This fails only if the token cannot be looked up. An invalid token yields a caller that has
+    /// no permissions, unless the port trusts it.
     pub async fn authenticate(
         &self,
         address: SocketAddr,
@@ -53,7 +54,8 @@ impl Authenticator {
         })
     }
 
-    /// Reports an incident if a request whose token could not be looked up was a settlement (docs/adr/0015).
+    /// Reports an incident if a request whose token could not be looked up was a settlement. The timeout of the
+    /// unsettled messages then does not count as a failure (ADR 0015).
     pub fn report_unverified(&self, method: &Method, path: &str) {
         let raw = RawRequest {
             method: method.clone(),
@@ -66,7 +68,8 @@ impl Authenticator {
         }
     }
 
-    /// As [`Self::report_unverified`], for a settlement that names its queue in the unread body.
+    /// As [`Self::report_unverified`], but for all queues, because the settlement names its queue in a body that has
+    /// not been read.
     pub fn report_unverified_settlement(&self) {
         if let Ok(node) = self.local.node() {
             node.data_plane().report_incident();

@@ -35,7 +35,7 @@ enum QueuePattern {
     Prefix(String),
 }
 
-/// The syntax, for error messages.
+/// The syntax of a permission, for error messages.
 const SYNTAX: &str = "admin (everything), backup, or read, produce, consume or admin with an optional :QUEUE or :PREFIX*";
 
 impl Permissions {
@@ -58,7 +58,7 @@ impl Permissions {
         Self(vec![Grant::Everything])
     }
 
-    /// The inverse of [`Self::parse`]. Groups exchange these strings.
+    /// The inverse of [`Self::parse`]. Forwarded requests carry these strings between groups.
     pub(crate) fn names(&self) -> Vec<String> {
         self.0.iter().map(ToString::to_string).collect()
     }
@@ -110,7 +110,7 @@ impl QueuePattern {
     fn matches(&self, queue: &str) -> bool {
         match self {
             Self::Exact(name) => name.as_str() == queue,
-            // No queue is named `*`, so only the empty prefix matches it.
+            // A request for all queues passes `*`. No queue name starts with that, so only the empty prefix matches it.
             Self::Prefix(prefix) => queue.starts_with(prefix),
         }
     }

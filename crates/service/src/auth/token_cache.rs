@@ -1,4 +1,8 @@
-//! Caches the replicated tokens in groups that do not store them.
+//! Looks up replicated tokens, which only group 0 stores.
+//!
+//! A node of group 0 reads its own state. A node of another group fetches a token from group 0 and caches it for
+//! [`TTL`]. If group 0 is unreachable, a cached token stays usable for [`STALE_TTL`], so that a short outage of that
+//! group does not stop the others.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -15,12 +19,12 @@ use crate::{
     routing::{link, placement::TOKEN_GROUP},
 };
 
-/// How long an entry is used without revalidation. A revoked token works for at most this long.
+/// How long a cached token is used without revalidation, which delays its revocation by this much.
 const TTL: Duration = Duration::from_secs(1);
-/// The same limit while the token group is unreachable.
+/// How long a cached token is used while it cannot be revalidated.
 const STALE_TTL: Duration = Duration::from_secs(600);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// For this long after a failed lookup, requests do not wait for the next one.
+/// For this long after a failed lookup, requests use the cached token and the next lookup runs in the background.
 const BACKGROUND_REFRESH_FOR: Duration = Duration::from_secs(5);
 
 /// Recently used tokens by ID. Only existing tokens are cached, which bounds its size.
@@ -30,7 +34,8 @@ pub(crate) struct TokenCache {
     contact: LastContact,
 }
 
-/// When a lookup in the token group last found this node in contact with its majority.
+/// When a token lookup last found this node serving clients, and thus in contact with a majority. Only nodes of the
+/// token group use it.
 #[derive(Clone, Default)]
 struct LastContact(Arc<Mutex<Option<Instant>>>);
 
@@ -67,14 +72,14 @@ impl CachedToken {
     }
 }
 
-/// The response to a token lookup between groups. It has the hash of the secret, not the secret.
+/// The response to a token lookup between groups. The entry contains the hash of the secret, not the secret.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TokenEntry {
     pub(crate) entry: Option<String>,
 }
 
 impl TokenCache {
-    /// The token with this ID, in the syntax of the access file.
+    /// Returns the token with this ID, in the syntax of the access file.
     pub(crate) async fn entry(
         &self,
         local: &LocalQueues,
@@ -83,7 +88,8 @@ impl TokenCache {
         let is_token_group = || local.routing().is_none_or(|(home, _)| home == TOKEN_GROUP);
         if is_token_group() {
             let entry = find_entry(local, id).await?;
-            // A node without its majority misses revocations, but can still forward requests to other groups.
+            // A node that has lost its majority misses revocations, yet it could still forward requests to other
+            // groups. Its tokens therefore expire like cached ones.
             if entry.is_some()
                 && local.routing().is_some()
                 && !self.contact.is_recent(local.is_serving())
@@ -92,7 +98,7 @@ impl TokenCache {
                     "cannot verify the token: this node has no contact with a majority of group 0";
                 return Err(Problem::new(Code::NotServing, detail));
             }
-            // A new node may only now have learned that there are other groups.
+            // Check the group again: a new node may have learned during the lookup that it is not in the token group.
             if entry.is_some() || is_token_group() {
                 return Ok(entry);
             }
@@ -101,7 +107,7 @@ impl TokenCache {
     }
 
     async fn remote_entry(&self, local: &LocalQueues, id: &str) -> Result<Option<String>, Problem> {
-        // The ID becomes part of a path.
+        // The ID becomes part of a request path, so only letters and digits are allowed.
         if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
             return Ok(None);
         }
@@ -120,7 +126,8 @@ impl TokenCache {
         }
         let requested_at = Instant::now();
         let _lookup = cached.lookup.lock().await;
-        // Measured from this request's arrival, so that all waiters can share a lookup that takes longer than the TTL.
+        // Freshness is measured at this request's arrival, so that all waiting requests can share a lookup that takes
+        // longer than the TTL.
         match self.usable(id) {
             Some(cached)
                 if cached.confirmed_at + TTL > requested_at || cached.failed_within(TTL) =>
@@ -165,7 +172,7 @@ impl TokenCache {
                     .is_some_and(|expired| expired.confirmed_at.elapsed() >= STALE_TTL)
                 {
                     tokens.remove(id);
-                    // The workers that use this token cannot settle their messages here any more.
+                    // The workers that use this token can no longer settle their messages through this node.
                     local.node()?.data_plane().report_incident();
                 }
                 let cached = tokens.get_mut(id).ok_or(problem)?;
@@ -203,7 +210,8 @@ async fn fetch(local: &LocalQueues, id: &str) -> Result<Option<String>, Problem>
     result.map(|found| found.entry)
 }
 
-/// The token ID in the path that [`fetch`] requests. Clients cannot reach this path.
+/// Extracts the token ID from the path that [`fetch`] requests. The path is served only to other groups, not to
+/// clients.
 pub(crate) fn parse_entry_path(path: &str) -> Option<&str> {
     path.strip_prefix("/v1/tokens/")?.strip_suffix("/entry")
 }
@@ -225,7 +233,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_token_that_cannot_be_revalidated_expires_for_every_request() {
-        // Without a node, every fetch fails.
+        // The node has not started, so every fetch fails.
         let local = LocalQueues::new(Arc::default(), Arc::default(), None, Default::default());
         let (cache, now) = (TokenCache::default(), Instant::now());
         cache.tokens.lock().insert(

@@ -1,4 +1,4 @@
-//! The access file. Replicated tokens are stored in the same syntax.
+//! The access file, a TOML list of tokens. Replicated tokens are stored in the same syntax.
 
 use std::{collections::HashMap, fmt, path::PathBuf, sync::Arc};
 
@@ -24,7 +24,7 @@ pub(super) struct TokenRecord {
     pub permissions: Permissions,
     /// The hash of the secret or, for an access key, of the key ID.
     sha256: [u8; 32],
-    /// Only an access key has it.
+    /// The salt from which the secret of an SQS access key is derived. A bearer token has none.
     sqs_salt: Option<[u8; 32]>,
     expires_at: Option<Timestamp>,
 }
@@ -41,8 +41,8 @@ impl TokenRecord {
         }
     }
 
-    /// The secret of an access key. It takes both the key ID and the salt, so neither a backup nor a client's log
-    /// reveals it.
+    /// Derives the secret of an access key. That requires both the key ID and the salt, so neither a backup (which has
+    /// the salt) nor a client's log (which has the key ID) reveals it.
     pub(super) fn secret_of(&self, key_id: &str) -> Option<String> {
         self.sqs_salt.map(|salt| derive_secret(&salt, key_id))
     }
@@ -85,7 +85,7 @@ impl AccessFile {
         Reloadable::new("access file", vec![path], read).map(Self)
     }
 
-    /// Validates the contents of a file. The error is meant to follow the file's name.
+    /// Validates the contents of an access file. The error text is worded to be appended to the file's name.
     pub fn check(text: &str) -> Result<(), String> {
         parse(text.as_bytes()).map(drop)
     }
@@ -101,7 +101,7 @@ impl AccessFile {
     }
 }
 
-/// Looks up an access key in a single entry.
+/// Looks up an access key in `entry`, the text of a single token.
 pub(super) fn access_key_in(entry: &str, key_id: &str) -> Result<Arc<TokenRecord>, TokenError> {
     find_key(
         &parse(entry.as_bytes()).map_err(|_| TokenError::Invalid)?,
@@ -109,7 +109,7 @@ pub(super) fn access_key_in(entry: &str, key_id: &str) -> Result<Arc<TokenRecord
     )
 }
 
-/// The token ID within an access key ID, which is `TRL`, that ID and 32 random digits.
+/// Extracts the token ID from an access key ID, which consists of `TRL`, the token ID and 32 random hexadecimal digits.
 pub(super) fn token_id_of_key(key_id: &str) -> Option<String> {
     let rest = key_id.strip_prefix("TRL")?;
     Some(
@@ -142,7 +142,7 @@ pub(super) fn bearer(headers: &HeaderMap) -> Result<&str, TokenError> {
     Ok(token.unwrap_or_default())
 }
 
-/// Verifies a request's token against a single entry.
+/// Verifies a request's bearer token against `entry`, the text of a single token.
 pub(super) fn bearer_in(entry: &str, headers: &HeaderMap) -> Result<Arc<TokenRecord>, TokenError> {
     let tokens = parse(entry.as_bytes()).map_err(|_| TokenError::Invalid)?;
     find(&tokens, bearer(headers)?, Timestamp::now())
@@ -167,7 +167,7 @@ fn verify(
     now: Timestamp,
 ) -> Result<Arc<TokenRecord>, TokenError> {
     let hash = sha256(presented.as_bytes());
-    // An unknown ID must take as long as a wrong secret.
+    // Compare even if the ID is unknown, so that timing does not distinguish that from a wrong secret.
     let expected = entry.map_or([0; 32], |entry| entry.sha256);
     let entry = entry
         .filter(|_| constant_time_eq(&hash, &expected))
@@ -178,7 +178,8 @@ fn verify(
     Ok(Arc::clone(entry))
 }
 
-/// Errors begin with their position.
+/// Parses an access file. An error names the line or the token, if any, and is worded to be appended to the file's
+/// name.
 fn parse(bytes: &[u8]) -> Result<Tokens, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| " is not valid UTF-8".to_owned())?;
     let contents: FileContents = toml::from_str(text).map_err(|error| {
@@ -241,7 +242,7 @@ pub struct GeneratedToken {
     pub id: String,
     /// The access key ID, if it is an access key.
     pub access_key_id: Option<String>,
-    /// The value for its owner, which cannot be recovered later.
+    /// The secret for the token's owner. It is shown once and is not stored.
     pub secret: String,
     /// The `[[token]]` entry for the access file.
     pub entry: String,

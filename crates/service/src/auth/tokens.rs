@@ -16,7 +16,7 @@ use crate::{
     local::{LocalQueues, StateView},
 };
 
-/// A token's document. The field names are a stored format.
+/// The replicated document of a token. The field names are a stored format.
 #[derive(Debug, Serialize, Deserialize)]
 struct TokenDocument {
     name: String,
@@ -24,11 +24,11 @@ struct TokenDocument {
     days: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     kind: Option<TokenKind>,
-    /// In the syntax of the access file.
+    /// The token in the syntax of the access file.
     entry: String,
 }
 
-/// The token with this ID, in the syntax of the access file.
+/// Returns the token with this ID from this group's state, in the syntax of the access file.
 pub(crate) async fn find_entry(local: &LocalQueues, id: &str) -> Result<Option<String>, Problem> {
     let read = |replica: &StateView<'_>| {
         let document = replica.machine.document(DocumentKind::Token, id)?;
@@ -37,7 +37,7 @@ pub(crate) async fn find_entry(local: &LocalQueues, id: &str) -> Result<Option<S
     if let Some(stored) = local.read_local(read)? {
         return Ok(Some(stored.entry));
     }
-    // Another node may have just created it.
+    // The token may have just been created through another node.
     local.catch_up_shared().await?;
     Ok(local.read_local(read)?.map(|stored| stored.entry))
 }

@@ -19,13 +19,14 @@ use trellis_types::{Seconds, Timestamp, TubeName};
 
 use crate::{calendar::Calendar, messages::render};
 
-/// A finished message in the form that filters take. Its phase has no meaning.
+/// Presents a message that has left its queue as a [`MessageView`], so that the filters for live messages can be
+/// applied to it. The `phase` is a placeholder.
 pub(super) fn message_view(
     queue: &TubeName,
     record: &HistoryRecord,
     exit: &MessageExit,
 ) -> MessageView {
-    // A failure and the death that it causes share a record.
+    // If a failure made the message leave the queue, the same record has both the failed attempt and the exit.
     let may_be_dead_letter = matches!(exit.reason, ExitReason::Dropped | ExitReason::Moved(_));
     let reason = match record.attempt.as_ref().map(|attempt| attempt.outcome) {
         Some(Rejected) => Some(DeadLetterReason::Rejected),
@@ -65,7 +66,8 @@ pub(super) fn message_view(
     }
 }
 
-/// The message of a record that has an exit. With an encoding, it has the body if that was kept.
+/// Renders the message of a record, or returns `None` if the record has no exit. The body is included if `encoding` is
+/// given and the body was kept.
 pub(super) fn message(
     queue: &TubeName,
     stored: &StoredRecord,
@@ -121,6 +123,7 @@ pub(super) fn attempt(
     }
 }
 
+/// Describes which period a queue's history covers.
 pub(super) fn coverage(queue: &TubeName, history: Option<HistoryView>, now: Timestamp) -> Coverage {
     let since = history.map(|history| Calendar::at(now).format(history.complete_since));
     let suspended = history.is_some_and(|history| history.is_suspended);

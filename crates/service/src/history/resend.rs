@@ -81,7 +81,7 @@ pub(crate) async fn resend(
     respond(cx.local, &queue, &cx.local.execute(send).await?)
 }
 
-/// The record with which a message last left the queue of these segments.
+/// Finds the record of a message's latest exit from the queue that these segments belong to.
 pub(super) fn last_exit(
     reader: &MessageHistory,
     segments: &[(u64, HistorySegment)],

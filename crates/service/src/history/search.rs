@@ -1,4 +1,7 @@
-//! Searching a queue: first its messages in each state, then its history.
+//! Searches a queue: first its live messages, state by state, and then its message history.
+//!
+//! The work of one request is bounded, so a page may be short or empty and still have a cursor from which the client
+//! continues.
 
 use std::{fmt, io, str::FromStr, sync::Arc};
 
@@ -33,19 +36,21 @@ const STATES: [MessageState; 4] = [
     MessageState::Dead,
 ];
 
-/// One request ends after it has examined this many messages and records, or read this many bytes of bodies.
+/// A request returns its page once it has examined this many messages and records, or read [`REQUEST_BYTES_MAX`] of
+/// bodies.
 const REQUEST_EXAMINED_MAX: usize = 100_000;
 const REQUEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What reading one body of a live message counts as, in bytes, in addition to its length.
+/// The fixed cost of one disk read, which is charged against [`REQUEST_BYTES_MAX`] in addition to the bytes read.
 const BODY_READ_BYTES: usize = 4 * 1024;
 
-/// Where a search continues. It is valid on any node, and after history was deleted.
+/// Where a search continues. A cursor is valid on any node, and remains valid after history segments are deleted.
 #[derive(Clone, Copy, Debug)]
 enum SearchCursor {
-    /// With an index into [`STATES`].
+    /// Among the live messages, with an index into [`STATES`] and the position in that state.
     Live(usize, SearchPosition),
-    /// In this segment, or at the start of the next older one.
+    /// At a record of the history segment with this number, or at the start of the next older segment if that one is
+    /// gone.
     History(u64, RecordId),
 }
 
@@ -55,11 +60,11 @@ struct Search {
     local: LocalQueues,
     queue: TubeName,
     query: SearchQuery,
-    /// When the request caught up with the leader.
+    /// The cluster time at which the request caught up with the leader.
     started: Timestamp,
 }
 
-/// The results so far.
+/// The results and the cost of a request so far.
 struct Page {
     messages: Vec<Message>,
     limit: usize,
@@ -76,14 +81,15 @@ impl Page {
             || self.bytes >= REQUEST_BYTES_MAX
     }
 
-    /// A message that changes its state during the search is found twice; the later state counts.
+    /// Adds a message. One that changes its state during the search may be found twice, and then replaces its earlier
+    /// entry.
     fn add(&mut self, message: Message) {
         self.messages.retain(|existing| existing.id != message.id);
         self.messages.push(message);
     }
 }
 
-/// Live messages that match, unless their bodies do not.
+/// Live messages that match the filter. Their bodies have not been compared with the search text yet.
 struct Candidates {
     messages: Vec<(Message, PinnedBody)>,
     examined: usize,
@@ -134,7 +140,7 @@ pub(crate) async fn search(
             page = cx.local.read_history(read_state, read).await?;
         }
     }
-    // Read last, so that it includes the segments that were deleted during the search.
+    // The coverage is read last, so that it reflects segments that were deleted during the search.
     let queue = &search.queue;
     let history = cx.local.read_local(|replica| {
         replica.machine.tube_id(queue)?;
@@ -189,7 +195,8 @@ impl Search {
         Ok(())
     }
 
-    /// Reads as many states as fit into one read, so that a message cannot hide by changing its state.
+    /// Collects matching live messages. One read covers as many states as its limits allow, because a message that
+    /// changes its state between two reads could be missed.
     fn candidates(
         &self,
         replica: &StateView<'_>,
@@ -240,7 +247,7 @@ impl Search {
         })
     }
 
-    /// Searches the segments from `start` on, newest first. May block.
+    /// Searches the history segments from `start` on, newest first. This reads from disk and may block.
     fn add_finished(
         &self,
         page: &mut Page,
@@ -278,7 +285,7 @@ impl Search {
                     page.next = Some(SearchCursor::History(number, RecordId { job, position }));
                     return false;
                 }
-                // Each index entry costs a seek.
+                // A record that is found through the index costs a seek.
                 page.bytes += term.map_or(0, |_| BODY_READ_BYTES);
                 result = self.examine(page, reader, segments, &stored, now);
                 result.is_ok()
@@ -313,7 +320,8 @@ impl Search {
         {
             return Ok(());
         }
-        // A message that moved is listed as a dead letter, or by its last exit if it came back.
+        // The message may have other entries after a move. If it is still a live message or dead letter of this queue,
+        // it is listed as such. If it came back and left again, only its last exit is listed.
         if !stored.is_final() {
             let is_live = self.local.read_local(|replica| {
                 let view = replica.machine.message(record.job);

@@ -1,4 +1,4 @@
-//! What happened to one message, in all queues that the caller may read.
+//! The timeline of one message: its delivery attempts and exits, in all queues that the caller may read.
 
 use std::{cmp::Reverse, io};
 
@@ -26,7 +26,7 @@ use crate::{
 /// The most records in a timeline. An outage of a webhook receiver can cause thousands of attempts.
 const RECORDS_MAX: usize = 1_000;
 
-/// What the state machine has on a message.
+/// What the state machine contributes to a timeline.
 struct TimelineState {
     was_assigned: bool,
     live: Option<(MessageView, PinnedBody)>,
@@ -132,7 +132,8 @@ fn read_state(replica: &StateView<'_>, caller: &Caller, job: JobId) -> TimelineS
     }
 }
 
-/// Whether a message can have had this ID. The ID of another group gets here only if that group was removed.
+/// Whether this ID has been assigned to a message or job. An ID of another group counts as assigned if the routing
+/// table lists that group. Such an ID is handled here only after its group was removed.
 pub(super) fn was_assigned(machine: &Machine, job: JobId) -> bool {
     let is_in_range = match job.group() == machine.group() {
         true => job.0 < machine.cutoff().next_job,
@@ -150,13 +151,14 @@ pub(super) fn never_assigned(id: &str) -> Problem {
     )
 }
 
-/// The latest records of a message, oldest first. Only the last exit keeps its body.
+/// Returns the latest [`RECORDS_MAX`] records of a message, oldest first. To save memory, only the last exit keeps its
+/// body.
 fn read_records(
     reader: &MessageHistory,
     job: JobId,
     mut segments: Vec<(TubeName, u64)>,
 ) -> io::Result<Vec<(TubeName, StoredRecord)>> {
-    // A message leaves a queue with more deliveries than before, or else at a later time.
+    // Records are ordered by time. Within one millisecond, the number of deliveries decides.
     let order = |stored: &StoredRecord| {
         let record = &stored.record;
         let deliveries = record.attempt.as_ref().map(|attempt| attempt.number);

@@ -20,7 +20,7 @@ use crate::{
     local::{LocalQueues, StateView},
 };
 
-/// Lists omit longer bodies.
+/// Lists and searches omit bodies that are longer than this.
 pub(crate) const SHORT_BODY_BYTES_MAX: u32 = 4 * 1_024;
 
 pub(crate) async fn list(
@@ -81,7 +81,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// `is_dead` shows them as dead, even if they are ready in the dead-letter queue.
+    /// With `is_dead`, the messages are shown as dead even if they are ready in the dead-letter queue.
     pub(crate) fn new(
         replica: &StateView<'_>,
         queue: &TubeName,

@@ -22,12 +22,13 @@ use crate::{
     routing::placement::check_same_group,
 };
 
-/// The most messages that one request changes, and how long it searches for them.
+/// The maximum number of messages that one request changes. Its search for them also ends after [`SEARCH_TIMEOUT`].
 const CHANGED_PER_REQUEST_MAX: u64 = 10_000;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most messages that one read collects.
 const PAGE_MESSAGES: usize = 1_000;
-/// An unfinished action pauses for as long as its command took, up to this limit, so that other clients make progress.
+/// If messages remain, an action pauses for as long as its command took, up to this limit, so that other clients make
+/// progress.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) async fn act(
@@ -43,7 +44,8 @@ pub(crate) async fn act(
             cx.caller.check_send(to.as_str())?;
             check_same_group(cx.local, &queue, "to", to)?;
         }
-        // A redrive can reach any queue. Callers with fewer permissions can use `retry`.
+        // A redrive returns each dead letter to its source, which can be any queue. A caller with fewer permissions can
+        // use `retry`.
         BulkOperation::Redrive => cx.caller.check_send("*")?,
         BulkOperation::Delete { .. } | BulkOperation::Retry => {}
     }
@@ -149,7 +151,7 @@ async fn execute(
         .map_err(|problem| blame_target_queue(problem, action))
 }
 
-/// Says that a refusal concerns the target queue.
+/// Rewords an error so that it names the target queue, if that is the cause.
 fn blame_target_queue(problem: Problem, action: &BulkOperation) -> Problem {
     match (problem.code(), action) {
         (Code::QueueNotFound, BulkOperation::Move(to)) => {
@@ -168,8 +170,10 @@ fn blame_target_queue(problem: Problem, action: &BulkOperation) -> Problem {
     }
 }
 
-/// Changes up to `limit` more messages with a single command, so that neither a refusal nor the death of this node leaves
-/// a request half done.
+/// Applies `action` to up to `limit` more messages of the selection, and returns how many were changed.
+///
+/// All of them are changed by a single command, so neither a refusal nor a crash of this node leaves a request half
+/// done.
 pub async fn act_on_selection(
     local: &LocalQueues,
     selection: &mut Selection,
@@ -189,7 +193,8 @@ pub async fn act_on_selection(
     let changed_max = limit.min(selection.changes_allowed()) as usize;
     while jobs.len() < changed_max && search_start.elapsed() < SEARCH_TIMEOUT {
         let capacity = changed_max - jobs.len();
-        // A deletion searches again, so it can skip what does not fit; it also reads past what it has collected.
+        // A deletion reads whole pages and skips the messages over its limit, because its next pass finds them again.
+        // Other actions make one pass, so they must not skip any.
         let max = if is_delete {
             PAGE_MESSAGES
         } else {
@@ -209,7 +214,7 @@ pub async fn act_on_selection(
                 );
                 selection.record_found(jobs.len() - collected);
             }
-            // A second search finds messages that changed their state during the first.
+            // A deletion makes another pass, to find the messages that changed their state during this one.
             None if is_delete && selection.search_again() => {}
             None => break,
         }
@@ -240,7 +245,8 @@ pub async fn act_on_selection(
     Ok(done)
 }
 
-/// Refuses an operation of several requests before the first one, if a later one would not fit into its target.
+/// Checks that all selected messages fit into their target queues. This runs before the first step of an action that
+/// takes several, so that it is refused up front instead of halfway.
 async fn check_targets(
     local: &LocalQueues,
     mut selection: Selection,
@@ -275,7 +281,8 @@ async fn check_targets(
     }
 }
 
-/// Deletes all messages, those in flight only if `held`, and returns their number.
+/// Deletes all messages of a queue and returns their number. Messages in flight are deleted only with
+/// `include_in_flight`.
 pub async fn purge_queue(
     local: &LocalQueues,
     queue: &TubeName,

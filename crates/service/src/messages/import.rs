@@ -16,9 +16,10 @@ use trellis_types::{Priority, Seconds, limits};
 use super::send::{check_labels, decode_body, respond};
 use crate::{auth::access::Caller, context::Context, idempotency::request_id};
 
-/// The longest delay of a beanstalkd put.
+/// The limit for imported delays and ages. It is the longest delay of a beanstalkd put.
 const TIME_MS_MAX: u64 = u32::MAX as u64 * 1_000;
-/// Leaves room to count on: the attempt number distinguishes one lease from the next.
+/// The limit for imported counters. It leaves space for further attempts, because the attempt number distinguishes one
+/// lease from the next.
 const COUNT_MAX: u32 = i32::MAX as u32;
 
 pub(crate) async fn import(
@@ -127,7 +128,7 @@ fn parse_dead_letter(
     caller: &Caller,
 ) -> Result<ImportedDeadLetter, Problem> {
     let queue = parse_queue("died.queue", &dead_letter.queue)?;
-    // A later redrive delivers the message to that queue.
+    // A later redrive sends the message to that queue, so the caller must be allowed to send there.
     caller.check_send(queue.as_str())?;
     Ok(ImportedDeadLetter {
         queue,

@@ -1,4 +1,4 @@
-//! The rules of delivery that all kinds of workers share.
+//! Settling and releasing deliveries, and the check of a queue's consumer. All kinds of workers share these.
 
 use trellis_api::{Code, Problem, delivery::Lease, fields::LeaseId};
 use trellis_node::DeliveredMessage;
@@ -11,7 +11,8 @@ use trellis_types::{TubeName, limits};
 use super::render::lease_id;
 use crate::local::LocalQueues;
 
-/// Refuses a worker of this kind if the queue has a consumer of another kind.
+/// Refuses a worker if the queue is configured for a consumer of another kind. A queue without a consumer accepts all
+/// workers.
 pub async fn check_consumer(
     local: &LocalQueues,
     queue: &TubeName,
@@ -49,7 +50,8 @@ fn check_applied_consumer(
     Err(Problem::new(Code::NotPull, detail))
 }
 
-/// Returns pulled messages to their queue if its consumer changed while the pull was waiting.
+/// Checks again after a pull that the queue still allows pulls. If its consumer changed during the wait, this releases
+/// the newly leased messages and fails.
 pub async fn recheck_consumer(
     local: &LocalQueues,
     queue: &TubeName,
@@ -96,7 +98,8 @@ pub async fn settle(
         .await
 }
 
-/// Returns messages without counting a failure. If this fails, they return when their lease or session ends.
+/// Returns messages to their queue without counting a failure. If the command fails, they return when their lease or
+/// session ends.
 pub(crate) async fn release(local: &LocalQueues, queue: &TubeName, leases: Vec<LeaseId>) {
     if leases.is_empty() {
         return;
@@ -112,28 +115,29 @@ pub(crate) async fn release(local: &LocalQueues, queue: &TubeName, leases: Vec<L
     }
 }
 
-/// The leases in a response that no earlier response has delivered. It is an extension of that response.
+/// The leases that a response grants for the first time, as opposed to replayed ones. It is stored in the response's
+/// `http::Extensions`.
 #[derive(Clone, Debug)]
 pub struct NewLeases(pub(crate) Vec<Lease>);
 
-/// Truncates an error to the stored length.
+/// Truncates an error text to the length that is stored with a message.
 pub(crate) fn truncate_error(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(limits::ERROR_BYTES_MAX));
     text
 }
 
-/// Covers the time between a lease's grant and its response. If the request fails or is cancelled meanwhile, no worker
-/// has the lease, so its expiry must not count as a failure (docs/adr/0015).
+/// Reports an incident if a request fails or is canceled between the grant of its leases and its response. No worker
+/// has those leases, so their expiry must not count as a failure (ADR 0015).
 #[must_use]
 pub struct LeaseGuard<'a>(Option<(&'a LocalQueues, &'a TubeName)>);
 
 impl<'a> LeaseGuard<'a> {
-    /// Reports an incident when it is dropped, if `has_leases`.
+    /// Creates a guard, which does nothing unless `has_leases`.
     pub fn new(local: &'a LocalQueues, queue: &'a TubeName, has_leases: bool) -> Self {
         Self(has_leases.then_some((local, queue)))
     }
 
-    /// The leases are in the response, or have ended.
+    /// Drops the guard without an incident, because the leases are in the response or have ended.
     pub fn disarm(mut self) {
         self.0 = None;
     }

@@ -47,7 +47,8 @@ pub(crate) async fn pull(
         timeout.map(|timeout| check_range("timeout_s", timeout, 1..=limits::LEASE_SECONDS_MAX));
     let timeout = timeout.transpose()?;
     let wait = check_range("wait_s", body.wait_s.unwrap_or(0), 0..=WAIT_SECONDS_MAX)?;
-    // The fingerprint omits the wait, which a retry may shorten. Its text is a stored format.
+    // A retry must have the same `content`. It omits the wait, which a retry may shorten. The hash of this text is
+    // stored, so its format must not change.
     let content = format!("{messages_max} {timeout:?}");
     let pull = managed::PullCommand {
         tube: queue.clone(),
@@ -85,29 +86,29 @@ pub(crate) async fn pull(
 pub struct PullResult {
     /// The messages, in order of delivery.
     pub messages: Vec<LeasedMessage>,
-    /// Whether an earlier response to the same request had them.
+    /// Whether this is a retry that returns the same leases as an earlier response.
     pub replayed: bool,
-    /// Their leases, unless they are replayed.
+    /// The leases that no earlier response has delivered.
     pub new_leases: NewLeases,
     /// The queue after the pull.
     pub queue: QueueView,
-    /// The cluster time.
+    /// The cluster time at which `queue` was read.
     pub now: Timestamp,
-    /// The memory for the response.
+    /// Reserves the memory for the response.
     pub permit: Permit,
 }
 
 /// A message with its content.
 pub struct LeasedMessage {
-    /// Its state at the delivery.
+    /// The state of the message when it was delivered.
     pub view: Box<MessageView>,
-    /// Its body.
+    /// The body, without its trailer.
     pub body: Bytes,
-    /// The metadata that was stored behind the body.
+    /// The SQS metadata that is stored after the body.
     pub trailer: Bytes,
 }
 
-/// Executes a pull of leases, and reads the bodies. The caller must have called [`check_consumer`].
+/// Executes a pull that grants leases, and reads the bodies. The caller must have called [`check_consumer`].
 pub async fn pull_leases(
     local: &LocalQueues,
     caller: &Caller,
@@ -145,7 +146,7 @@ async fn load_bodies(
     let permit = match local.reserve_delivery_memory(queue, bytes).await {
         Ok(permit) => permit,
         Err(problem) => {
-            // An earlier response may have delivered the replayed ones.
+            // Replayed leases are not released, because an earlier response may have delivered them.
             let new_leases = delivered.iter().filter(|item| !item.replayed);
             release(local, queue, new_leases.map(lease_of).collect()).await;
             return Err(problem);

@@ -12,7 +12,7 @@ use trellis_types::{SessionId, Timestamp};
 
 use crate::calendar::Calendar;
 
-/// A message without its body.
+/// Renders a message without its body.
 pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, now: Timestamp) -> Message {
     let calendar = Calendar::at(now);
     let remaining_ms = view.until.map(|until| until.ms_since(now));
@@ -75,7 +75,7 @@ pub async fn read_body(body: PinnedBody) -> Result<Bytes, Problem> {
     load_body(body).await.map_err(|_| Problem::unexpected())
 }
 
-/// As [`read_body`]. Returns the body and its trailer.
+/// As [`read_body`], but returns the body and its trailer (the SQS metadata) separately.
 pub(crate) async fn read_content(body: PinnedBody) -> Result<(Bytes, Bytes), Problem> {
     let length = body.bytes() as usize;
     let mut stored = read_body(body.without_trailer(0)).await?;

@@ -28,7 +28,8 @@ pub(crate) struct SearchPage {
     pub(crate) examined: usize,
 }
 
-/// Finds the messages in one state. Returns `None` if the queue or tube does not exist.
+/// Finds up to `limit` matching messages in one state, examining at most `examined_max`. Returns `None` if the queue or
+/// tube does not exist.
 pub(crate) fn search(
     replica: &StateView<'_>,
     queue: &TubeName,
@@ -72,7 +73,8 @@ pub(crate) fn search(
     Some(found)
 }
 
-/// Finds the keyed messages of a queue in one phase or all, each key in order of arrival.
+/// As [`search`], for the messages that have a key, in one phase or in all. The messages of each key are returned in
+/// order of arrival.
 pub(crate) fn search_keyed(
     replica: &StateView<'_>,
     queue: &TubeName,

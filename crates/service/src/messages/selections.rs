@@ -1,4 +1,11 @@
-//! Selections fix the set of messages for a later action. Messages that arrive afterwards are never included.
+//! Selections, which fix the set of messages for a later bulk action.
+//!
+//! A selection consists of a filter and a *cutoff*: the next job ID and sequence number at its creation. Messages that
+//! arrive after the cutoff are not selected, so a client can check the count before it acts. The API does not store a
+//! selection, but returns it as a token that also holds the search position, so an action can span several requests to
+//! any nodes.
+//!
+//! A *pass* is one search through the queue. It finds messages with a key first, and then the others state by state.
 
 use std::{
     cell::Cell,
@@ -21,7 +28,8 @@ use crate::{
     local::{LocalQueues, StateView},
 };
 
-/// Starts a token whose filter earlier releases would ignore, so that they refuse it instead of acting on all messages.
+/// The prefix of a token that filters by error or cause. Earlier releases would ignore that filter and act on all
+/// messages; with the prefix, they reject the token instead.
 const NEW_FILTER_PREFIX: &str = "3.";
 const LIFETIME_MS: u64 = 3_600_000;
 /// The number of messages returned as a sample.
@@ -59,8 +67,8 @@ pub(crate) async fn select(
     selection.is_counted = is_complete && selection.filters_errors();
     let is_dead = body.state == Some(MessageState::Dead);
     let result = cx.local.read_linearizable(move |replica| {
-        // The sample comes from earlier reads. Asking for the body of a message that is gone by now would look like
-        // a damaged store and quarantine this node.
+        // The sample comes from earlier reads, so some of its messages may be gone. Reading the body of such a message
+        // would be mistaken for a damaged store and quarantine this node.
         sample.retain(|view| replica.machine.message(view.job).is_some());
         let found = SearchPage {
             messages: sample,
@@ -79,37 +87,45 @@ pub(crate) async fn select(
     })
 }
 
-/// The contents of a selection token. Only the client stores it, and may present it to another release, so the field names
-/// are a stored format. It needs no signature: the permission to use it is also the permission to select anything.
+/// A selection and the progress of the action on it.
+///
+/// It is serialized into the client's token and into SQS move tasks, and another release may read it, so the field
+/// names are a stored format. The token needs no signature, because a caller that may use it may also select any
+/// messages of the queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Selection {
     queue: TubeName,
     state: Option<MessageState>,
     filter: Filter,
-    /// Only dead letters are selected.
+    /// Whether only messages that have been dead-lettered are selected.
     died: bool,
-    /// The next job ID, the next sequence number and the time when it was created.
+    /// The cutoff (next job ID and next sequence number) and the cluster time at the selection's creation.
     made: (u64, u64, u64),
+    /// The number of messages that matched at its creation, or 0 if they were not counted.
     count: u64,
+    /// The number of messages that the action has changed so far.
     done: u64,
     /// The index of the state being searched, and the position in it.
     search: (usize, SearchPosition),
     /// The number of messages found in the current pass.
     round: u64,
-    /// The queue's count of arrivals when the selection was last found to include all its messages.
+    /// The queue's count of arrivals when [`Self::widen_to_queue`] found that all its messages are selected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     covered: Option<u64>,
-    /// Keyed messages are found first and in all states at once, so that each key keeps its order across requests.
+    /// The search for messages with a key. It runs first and covers all states at once, so that each key keeps its
+    /// order across requests.
     #[serde(default)]
     keyed: SearchProgress,
-    /// Without a `state`, delayed messages are searched before ready ones, so that one that becomes due between two
-    /// reads is still found. This is not an order of `STATES`, because earlier releases interpret the index in `search`.
+    /// The search for delayed messages if the selection has no `state`. It precedes the search for ready ones, so that
+    /// a message that becomes due between two reads is still found. [`STATES`] cannot be reordered instead, because
+    /// earlier releases interpret the index in `search`.
     #[serde(default)]
     delayed: SearchProgress,
-    /// The version of the queue whose deletion this selection has started.
+    /// If a deletion of the queue has started with this selection, the version of that queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deleting: Option<u64>,
-    /// Whether `count` limits the action. A filter on errors would otherwise also match messages that fail later.
+    /// Whether the action changes at most `count` messages. This is set for a filter on errors, which would otherwise
+    /// also match messages that fail later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_counted: bool,
 }
@@ -133,7 +149,7 @@ impl From<Option<SearchPosition>> for SearchProgress {
     }
 }
 
-/// What the next read of a selection searches.
+/// Which of a selection's searches the next read continues.
 #[derive(Clone, Copy)]
 enum SearchStage {
     Keyed,
@@ -141,7 +157,8 @@ enum SearchStage {
     State,
 }
 
-/// The states searched if the selection names none. The last is searched only on request.
+/// The states that are searched if the selection names none. Messages in flight are searched only if the action
+/// includes them.
 const STATES: [MessageState; 4] = [
     MessageState::Ready,
     MessageState::Delayed,
@@ -173,7 +190,8 @@ impl Selection {
             count: 0,
             done: 0,
             search: (0, SearchPosition::default()),
-            // A message that changes its state can escape a first pass that finds nothing else.
+            // Without a `state`, start at 1 to force a second pass. A message that changes its state can escape the
+            // first pass, even if that finds nothing else.
             round: u64::from(state.is_none()),
             covered: None,
             keyed: SearchProgress::default(),
@@ -183,12 +201,13 @@ impl Selection {
         })
     }
 
-    /// Selects all messages of a queue, except those in flight.
+    /// Selects all messages of a queue. The action determines whether those in flight are included.
     pub async fn of_all(local: &LocalQueues, queue: &TubeName) -> Result<Self, Problem> {
         Self::new(local, queue, None, Filter::default(), false).await
     }
 
-    /// Selects the dead messages of a queue and, with `everywhere`, the dead letters that it holds for other queues.
+    /// Selects the dead messages of a queue. With `include_foreign`, it also selects the dead letters that the queue
+    /// holds for other queues.
     pub(crate) async fn of_dead(
         local: &LocalQueues,
         queue: &TubeName,
@@ -234,7 +253,7 @@ impl Selection {
         self.filter.error.is_some() || self.filter.cause.is_some()
     }
 
-    /// How many more messages may be changed.
+    /// How many more messages the action may change.
     pub(crate) fn changes_allowed(&self) -> u64 {
         match self.is_counted {
             true => self.count.saturating_sub(self.done),
@@ -257,17 +276,18 @@ impl Selection {
         Timestamp(self.made.2).after_ms(LIFETIME_MS)
     }
 
-    /// Counts changed messages.
+    /// Adds to the number of messages that the action has changed.
     pub(crate) fn record_changed(&mut self, changed: u64) {
         self.done += changed;
     }
 
-    /// Counts newly found messages.
+    /// Adds to the number of messages found in the current pass.
     pub(crate) fn record_found(&mut self, new: usize) {
         self.round += new as u64;
     }
 
-    /// An estimate of the remaining messages, which is 0 only at the end.
+    /// Estimates the number of messages that remain. It is 0 only when the pass has ended or the action has reached its
+    /// limit.
     pub fn remaining(&self) -> u64 {
         match self.current_state(true) {
             None => 0,
@@ -279,7 +299,7 @@ impl Selection {
         }
     }
 
-    /// Starts another pass if the last one found anything.
+    /// Starts another pass if the last one found any message, and returns whether it did.
     pub fn search_again(&mut self) -> bool {
         let found_any = std::mem::take(&mut self.round) > 0;
         if found_any {
@@ -300,12 +320,12 @@ impl Selection {
         searched.get(self.search.0).copied()
     }
 
-    /// The phase that a message must still be in.
+    /// The phase that a message must still be in when the action is applied, if the selection names one.
     pub(crate) fn phase(&self) -> Option<Phase> {
         self.state.map(Into::into)
     }
 
-    /// Whether no request has searched it yet.
+    /// Whether the search has not advanced yet and no message has been changed.
     pub(crate) fn is_at_start(&self) -> bool {
         self.done == 0
             && matches!(self.keyed, SearchProgress::At(position) if position == SearchPosition::default())
@@ -315,7 +335,8 @@ impl Selection {
         let (next_job, _, created) = self.made;
         let is_selected = match view.queue == self.queue {
             true => self.phase().is_none_or(|phase| phase == view.phase),
-            // Its dead letters are in another queue, and are included only on request.
+            // The message is a dead letter of this queue that is stored in its dead-letter queue. Such messages are
+            // included only if dead ones were selected.
             false => self.state.is_some() || self.died,
         };
         is_selected
@@ -324,7 +345,10 @@ impl Selection {
             && (!self.died || view.dead_letter.is_some())
     }
 
-    /// Whether every message that is in the queue now is selected. If so, they stay selected in any state.
+    /// Returns whether every message that is now in the queue is selected. If so, the filter is removed, so that the
+    /// messages stay selected in any state.
+    ///
+    /// `arrivals` is the queue's current count of arrivals. A later call only checks that it has not changed.
     pub(crate) async fn widen_to_queue(
         &mut self,
         local: &LocalQueues,
@@ -348,7 +372,8 @@ impl Selection {
         Ok(true)
     }
 
-    /// Continues the search for a message that is not selected. Returns where to go on, or `None` if it found one.
+    /// Continues the search for a message that is not selected. Returns the position at which to continue, or `None` if
+    /// it found one.
     ///
     /// One read covers as many states as it can, because a message may change its state between two reads.
     fn find_unselected(
@@ -360,7 +385,7 @@ impl Selection {
             view.queue == self.queue
                 && !(self.matches(view) && replica.machine.arrived_before(view.job, self.cutoff()))
         };
-        // Delayed messages come first, for the same reason as in `delayed`.
+        // Search delayed messages before ready ones, so that one that becomes due between two reads is still found.
         let mut states = STATES;
         states.swap(0, 1);
         let mut budget = EXAMINED_MAX;
@@ -385,7 +410,7 @@ impl Selection {
         Some((state, position))
     }
 
-    /// The next page, which may be empty; `None` at the end.
+    /// Returns the next page of selected messages, which may be empty, or `None` at the end of the pass.
     pub(crate) async fn next_page(
         &mut self,
         local: &LocalQueues,
@@ -396,8 +421,8 @@ impl Selection {
         Ok(page.map(|(messages, _)| messages))
     }
 
-    /// Advances by one page, and returns the first `keep` of its messages and the number of all. Only those that are
-    /// returned count towards `limit`.
+    /// Advances by one page. Returns its first `keep` matches and the number of all its matches. Only the returned ones
+    /// count toward `limit`.
     async fn scan(
         &mut self,
         local: &LocalQueues,
@@ -421,7 +446,7 @@ impl Selection {
             let (queue, bounds) = (&selection.queue, (limit, EXAMINED_MAX));
             let count = Cell::new(0);
             let wanted = |view: &MessageView| {
-                // Exclude what the command would skip, or every pass would find it again.
+                // Exclude the messages that the bulk command would skip, or every pass would find them again.
                 selection.matches(view)
                     && replica
                         .machine

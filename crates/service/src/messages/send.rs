@@ -21,7 +21,7 @@ use crate::{
     local::{LocalQueues, StateView},
 };
 
-/// The default and the longest deduplication window.
+/// The default deduplication window.
 const DEDUP_WINDOW_SECONDS: u32 = 600;
 const DEDUP_WINDOW_SECONDS_MAX: u32 = 24 * 3_600;
 
@@ -77,7 +77,8 @@ pub(crate) async fn send(
     respond(cx.local, &queue, &cx.local.execute(send).await?)
 }
 
-/// Instrumented clients send the header unasked, so it never causes a refusal or replaces a label.
+/// Adds the `traceparent` header as a label, if it fits and the message has no such label. Instrumented HTTP clients
+/// send the header automatically, so it must not cause a refusal.
 fn add_trace(labels: &mut Vec<(String, String)>, trace: &str) {
     let used: usize = labels
         .iter()
@@ -178,7 +179,8 @@ fn parse_dedup(dedup: Dedup) -> Result<managed::Dedup, Problem> {
     })
 }
 
-/// The whole request fails if every message was refused.
+/// Builds the response from the outcome of each message. If every message was refused, the whole request fails with the
+/// first error.
 pub(crate) fn respond(
     local: &LocalQueues,
     queue: &TubeName,

@@ -1,4 +1,4 @@
-//! Computes the policy and notes that a change of settings gives a queue.
+//! Computes a queue's new policy and annotations from a change of its settings.
 
 use bytes::Bytes;
 use trellis_api::{
@@ -12,14 +12,14 @@ use trellis_types::TubeName;
 
 use crate::local::LocalQueues;
 
-/// What the settings that a change omits become.
+/// What happens to the settings that a request omits: `PATCH` keeps them, and `PUT` resets them to their defaults.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Omitted {
     Kept,
     Reset,
 }
 
-/// The node must have caught up.
+/// Returns the policy and annotations that result from `changes`. The caller must have caught up with the leader.
 pub(super) fn apply(
     local: &LocalQueues,
     name: &TubeName,
@@ -42,7 +42,7 @@ pub(super) fn apply(
         }
         Some(previous) => previous.policy.clone(),
         None => {
-            // The consumer stays, so the limit that protects its receiver stays too.
+            // A reset does not remove a webhook, so it also keeps the concurrency limit that protects the receiver.
             let is_webhook = annotations
                 .consumer
                 .as_ref()
@@ -53,7 +53,8 @@ pub(super) fn apply(
                 Some(_) => sqs::default_policy(
                     name,
                     match previous_sqs {
-                        // Repeating the request must not depend on the current backlog.
+                        // The default retention depends on whether the queue has messages. Keep the earlier choice, so
+                        // that repeating the request gives the same result.
                         Some(previous) => previous.policy.retention.is_none(),
                         None => local.backlog(name) > Some(0),
                     },
@@ -97,7 +98,8 @@ pub(super) fn apply(
             "FifoThroughputLimit perMessageGroupId requires DeduplicationScope messageGroup";
         return Err(Problem::contradiction("sqs", detail));
     }
-    // Repeating a change must not give the queue a new version.
+    // Update the modification time only if something changed, so that repeating a request does not give the queue a new
+    // version.
     if annotations.sqs.is_none()
         || sqs != SqsAnnotations::read(&stored)
         || previous.is_none_or(|current| current.policy != policy)
@@ -130,7 +132,8 @@ fn merge(annotations: SqsAnnotations, changed: SqsSettings) -> SqsAnnotations {
     }
 }
 
-/// `None` unless the queue was configured for SQS clients and behaves as they expect.
+/// Returns the queue's SQS settings, or `None` unless it was configured for SQS clients and its policy is one that they
+/// expect.
 pub(super) fn sqs_settings(name: &TubeName, queue: &ManagedView) -> Option<SqsSettings> {
     let is_configured = Annotations::read(&queue.annotations).sqs.is_some();
     let annotations = SqsAnnotations::read(&queue.annotations);

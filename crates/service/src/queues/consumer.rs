@@ -20,13 +20,13 @@ use crate::{
 
 /// The default concurrency of a webhook queue.
 const CONCURRENCY_DEFAULT: u32 = 10;
-/// The default and the longest time for which an old secret still signs webhooks, in seconds.
+/// The default time for which a rotated secret still signs webhooks.
 const OVERLAP_DEFAULT_S: u32 = 24 * 3_600;
 const OVERLAP_MAX_S: u32 = 30 * 24 * 3_600;
 const OUTAGE_GRACE_MAX_S: u32 = 30 * 24 * 3_600;
 const URL_BYTES_MAX: usize = 2_048;
 const ID_PREFIX_BYTES_MAX: usize = 32;
-/// The most queues with a consumer in one group.
+/// A webhook is refused if this many other queues of the group already have a consumer.
 const CONSUMERS_MAX: usize = 5_000;
 
 pub(crate) async fn put(
@@ -60,7 +60,8 @@ pub(crate) async fn put(
     })
 }
 
-/// Applies a request with the secret and headers that [`validate`] returned. Returns a generated secret.
+/// Applies a request, with the secret and headers that [`validate`] returned for it. `candidate` becomes the secret if
+/// the webhook has none. Returns the secret if this request generated it.
 pub(super) fn set_consumer(
     annotations: &mut Annotations,
     policy: &mut Policy,
@@ -94,7 +95,7 @@ pub(super) fn set_consumer(
         if let Some(prefix) = &body.id_prefix {
             consumer.id_prefix.clone_from(prefix);
         }
-        // Setting the same URL again closes the circuit breaker.
+        // Change the version even if the URL is the same, so that setting a webhook again resets its circuit breaker.
         consumer.version = rand::random();
     }
     generated
@@ -138,7 +139,7 @@ pub(crate) async fn rotate_secret(
     let candidate = new_secret(cx, "rotate", &queue)?;
     let mut secret = candidate.clone();
     let changed = change_consumer(cx.local, &queue, |annotations, _| {
-        // A conflict repeats this, and the original may be gone by then.
+        // This closure runs again after a conflict, and the secret that its earlier run found may be gone by then.
         secret = candidate.clone();
         let consumer = annotations.consumer.as_mut();
         let consumer = consumer.filter(|consumer| consumer.kind == DeliveryKind::Url);
@@ -203,7 +204,7 @@ pub(super) async fn validate(
         check_level_3_option(local, body.kind, "headers").await?;
     }
     if let Some(prefix) = body.id_prefix.as_ref().filter(|value| !value.is_empty()) {
-        // A full stop would be ambiguous in the signed text, where it separates the ID from the timestamp.
+        // A period would be ambiguous in the signed text, where it separates the ID from the timestamp.
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if prefix.len() > ID_PREFIX_BYTES_MAX || !prefix.bytes().all(is_allowed) {
             let detail = format!(
@@ -216,7 +217,8 @@ pub(super) async fn validate(
     Ok((given, headers))
 }
 
-/// Checks a webhook option that nodes of earlier releases would ignore when they deliver.
+/// Checks an option that only webhooks have. It requires feature level 3, because nodes of earlier releases would
+/// ignore it when they deliver.
 async fn check_level_3_option(
     local: &LocalQueues,
     kind: ConsumerKind,
@@ -232,13 +234,14 @@ async fn check_level_3_option(
 /// The result of [`put_schedule_queue`].
 #[derive(Default)]
 pub(crate) struct ScheduleQueue {
-    /// The secret, if it is new.
+    /// The signing secret, if this request generated it.
     pub(crate) secret: Option<String>,
-    /// The schedule already sends to another URL, which stays until the schedule itself has been saved.
+    /// Whether the queue still has the schedule's previous URL. It keeps that until the schedule itself has been saved.
     pub(crate) has_other_url: bool,
 }
 
-/// Creates or updates the queue of a URL schedule. Call [`check_url`] first.
+/// Creates or updates the queue through which a schedule with a URL delivers its webhooks. The caller must have called
+/// [`check_url`].
 pub(crate) async fn put_schedule_queue(
     cx: &Context<'_>,
     queue: &TubeName,
@@ -256,7 +259,8 @@ pub(crate) async fn put_schedule_queue(
             ),
             None => Default::default(),
         };
-        // An interrupted creation leaves a queue that was never used, with a secret that was never shown.
+        // An interrupted creation leaves an unused queue with a secret that no client has seen. Discard that consumer,
+        // so that this request generates and returns a new secret.
         if previous.is_none()
             && annotations.of_schedule
             && annotations
@@ -283,7 +287,8 @@ pub(crate) async fn put_schedule_queue(
     Ok(result)
 }
 
-/// Lets the scheduler delete a schedule's own queue once it is unused. Earlier releases did not mark these queues.
+/// Marks a schedule's own queue so that the scheduler deletes it once it is unused. Earlier releases created these
+/// queues without the mark.
 pub(crate) async fn mark_schedule_queue(
     local: &LocalQueues,
     own_queue: &TubeName,
@@ -296,7 +301,7 @@ pub(crate) async fn mark_schedule_queue(
         annotations.of_schedule = true;
         Ok(())
     });
-    // The mark only serves cleanup, so it must not keep a full cluster from deleting the schedule.
+    // The mark only enables cleanup, so these errors, such as full memory, must not prevent the change to the schedule.
     let ignored = [Code::QueueNotFound, Code::QueueClosed, Code::MemoryFull];
     match marked.await {
         Err(problem) if !ignored.contains(&problem.code()) => Err(problem),
@@ -392,7 +397,7 @@ pub(crate) async fn check_url(
     Ok(())
 }
 
-/// Changes the notes and policy of an existing queue.
+/// Changes the annotations and policy of an existing queue, and returns the resulting consumer.
 async fn change_consumer(
     local: &LocalQueues,
     queue: &TubeName,

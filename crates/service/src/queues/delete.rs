@@ -15,7 +15,7 @@ use crate::{
 };
 
 const REOPEN_INTERVAL: Duration = Duration::from_secs(1);
-/// How long one request waits for a deletion to finish, and how often it checks.
+/// How long one request waits for a deletion to finish.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -53,7 +53,8 @@ pub async fn delete_queue_and_messages(
     remove(local, name, Precondition::Exists, DeletableMessages::All).await
 }
 
-/// Makes a queue a plain tube again. Everything that can refuse this is checked before a message is deleted.
+/// Deletes a queue, after which its name refers to a plain tube again. The conditions that can refuse the deletion are
+/// checked before any message is deleted.
 async fn remove(
     local: &LocalQueues,
     name: &TubeName,
@@ -84,7 +85,7 @@ async fn remove(
         }
     };
     if !local.at_level_3() {
-        // The client may disconnect meanwhile. The queue must not stay closed because of that.
+        // Run the steps in their own task. Otherwise a client that disconnects would leave the queue closed.
         let removing = remove_in_steps(local.clone(), name.clone(), managed, selection);
         return tokio::spawn(removing)
             .await
@@ -119,14 +120,15 @@ async fn wait_until_deleted(local: &LocalQueues, selection: &Selection) -> Resul
     Ok(())
 }
 
-/// Below feature level 3 this node has to close, empty and drop the queue with separate commands.
+/// Closes, empties and drops the queue with separate commands, because the single command requires feature level 3.
 async fn remove_in_steps(
     local: LocalQueues,
     name: TubeName,
     managed: ManagedView,
     mut selection: Selection,
 ) -> Result<(), Problem> {
-    // No message may arrive while the queue is emptied. A queue that was already closed stays closed after a failure.
+    // The queue is closed so that no message arrives while it is emptied. After a failure, it is reopened only if it
+    // was open before.
     let was_open = !managed.policy.closed;
     let removing = async {
         let mut version = managed.version;
@@ -162,7 +164,7 @@ async fn remove_in_steps(
     removed
 }
 
-/// Retries for a few seconds, because an election may be in progress.
+/// Reopens the queue after a failed deletion. It retries for a few seconds, because an election may be in progress.
 async fn reopen(local: &LocalQueues, name: &TubeName, mut should_wait: bool) {
     let open = |managed: Option<&ManagedView>| {
         let managed = managed.ok_or_else(|| Problem::no_queue(name.as_str()))?;

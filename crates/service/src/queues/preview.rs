@@ -15,7 +15,8 @@ use super::{
 };
 use crate::context::Context;
 
-/// A retention typed in the wrong unit also discards the messages that are not quite old enough yet.
+/// A preview also counts the messages that would expire within this time. That exposes a retention given in the wrong
+/// unit, even if no message is old enough yet.
 const EXPIRY_LOOKAHEAD: Seconds = Seconds(60);
 
 pub(crate) async fn preview(
@@ -44,7 +45,7 @@ pub(crate) async fn preview(
     let mut set = SetQueue {
         tube: name.clone(),
         version: None,
-        // The caller may be about to create the dead-letter queue.
+        // The dead-letter queue is left out of the check, because the caller may be about to create it.
         policy: Policy {
             dead_letter_queue: None,
             ..policy.clone()
@@ -60,7 +61,7 @@ pub(crate) async fn preview(
         let mut annotations = Annotations::read(&set.annotations);
         let current = annotations.consumer.as_ref();
         same_headers = current.is_some_and(|value| Some(&value.headers) == valid.1.as_ref());
-        // The consumer needs memory of its own.
+        // Check again with the consumer, because its annotations count toward the memory limit.
         let secret = Secret::random();
         consumer::set_consumer(&mut annotations, &mut set.policy, consumer, &valid, &secret);
         set.annotations = annotations.to_bytes().into();

@@ -23,7 +23,7 @@ use crate::{
     routing::placement::check_same_group,
 };
 
-/// How often a change is attempted when it conflicts with concurrent ones.
+/// The maximum number of attempts at a change that conflicts with concurrent ones.
 pub(crate) const ATTEMPTS_MAX: usize = 5;
 
 pub(crate) async fn show(
@@ -83,8 +83,8 @@ pub(crate) async fn patch(
     change(cx.local, cx.caller, &name, precondition, merge).await
 }
 
-/// A new dead-letter queue must be in the same group, must accept this source, and the caller must be allowed to send
-/// to it.
+/// Checks a dead-letter queue that `policy` newly sets. It must be in the same group, it must accept this queue as a
+/// source, and the caller must be allowed to send to it.
 pub fn check_dead_letter_queue(
     local: &LocalQueues,
     caller: &Caller,
@@ -110,7 +110,8 @@ pub fn check_dead_letter_queue(
     Ok(())
 }
 
-/// SQS clients rely on the order of a FIFO queue, and cannot change its type.
+/// Refuses to turn off key ordering in an SQS FIFO queue. SQS clients rely on the order, and SQS does not allow a
+/// queue's type to change.
 pub(super) fn check_fifo(
     name: &TubeName,
     before: Option<&ManagedView>,
@@ -163,7 +164,7 @@ async fn change(
     )
 }
 
-/// Reads, modifies and writes a queue's policy and notes. Retries after a concurrent change.
+/// Reads, modifies and writes a queue's policy and annotations. It retries after a concurrent change.
 pub(crate) async fn update(
     local: &LocalQueues,
     name: &TubeName,
@@ -172,7 +173,7 @@ pub(crate) async fn update(
     update_queue(local, name, modify).await
 }
 
-/// Reads, modifies and writes a queue's policy and notes, for a frontend with its own error type.
+/// As `update`, for a frontend with its own error type: reads, modifies and writes a queue's policy and annotations.
 pub async fn update_queue<E: From<Problem>>(
     local: &LocalQueues,
     name: &TubeName,

@@ -1,4 +1,4 @@
-//! Explains whether a queue is delivering. The status is derived on each request, so it cannot become stale.
+//! Explains whether a queue is delivering messages, and why not. The status is not stored, but derived on each request.
 
 use trellis_api::{
     Problem,
@@ -11,20 +11,21 @@ use trellis_push::{Annotations, DeliveryKind, OutgoingMode, Push};
 use trellis_queue::managed::{DeliveryBlocker, MessageView, Phase, QueueActivity, QueueError};
 use trellis_types::{Timestamp, TubeName};
 
-/// Limits how long one read blocks `apply`.
+/// The number of queues per read, which limits how long a read blocks `apply`.
 const QUEUES_PER_READ: usize = 200;
-/// A worker that is between two messages, or that polls, is not missing before this many seconds.
+/// Workers count as missing only after this many seconds without a delivery, because a worker may poll or be between
+/// two messages.
 const WORKER_GAP_S: u64 = 10;
-/// A longer pause, which is a year, is one until the queue is resumed.
+/// A pause of at least this length, a year, is reported as lasting until the queue is resumed.
 const TIMED_PAUSE_MAX_S: u64 = 365 * 86_400;
 
-/// What this node knows about the webhook of a queue, beyond the replicated settings.
+/// The state of a queue's webhook on this node, apart from the queue's own settings.
 struct WebhookState {
     outgoing: OutgoingMode,
     error: Option<String>,
 }
 
-/// Returns the status of each queue that still exists, as this node has applied it.
+/// Returns the status of each queue, as this node has applied it, or `None` for one that no longer exists.
 pub(crate) fn statuses(node: &Node, push: &Push, names: &[TubeName]) -> Vec<Option<QueueStatus>> {
     let (clock, outgoing) = (
         node.data_plane().cluster_time().unwrap_or_default(),
@@ -42,7 +43,7 @@ pub(crate) fn statuses(node: &Node, push: &Push, names: &[TubeName]) -> Vec<Opti
                 now,
             )
         });
-        // Consumers are parsed after the read, which blocks `apply`.
+        // The annotations are parsed after the read, because the read blocks `apply`.
         let (activities, now) = read.unwrap_or_default();
         statuses.extend(activities.into_iter().map(|activity| {
             let activity = activity?;
@@ -78,7 +79,8 @@ fn new_status(
     }
 }
 
-/// What stops deliveries comes first, because a full queue is usually its result.
+/// Chooses the status of a queue. A reason that stops deliveries takes precedence over a refusal of new messages,
+/// because a full queue is usually its result.
 fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp) -> QueueStatus {
     let queue = &activity.queue;
     if queue
@@ -152,7 +154,7 @@ fn webhook_status(activity: &QueueActivity, webhook_state: &WebhookState) -> Opt
         let detail = format!("{paused}. Start them with `trellis outgoing resume`.");
         return Some(new_status(QueueCondition::OutgoingPaused, true, detail));
     }
-    // This applies to an empty queue too, whose messages may all have been dropped.
+    // The error is reported even for an empty queue, because its messages may all have been dropped.
     let error = webhook_state.error.as_ref()?;
     let detail = format!("The webhook receiver is failing ({error}).");
     Some(new_status(QueueCondition::ReceiverFailing, true, detail))

@@ -1,4 +1,8 @@
-//! Executes a request in a given group. A request is forwarded at most once, and its response is returned unchanged.
+//! Executes a request in the responsible group, by forwarding it if that is another one (ADR 0014).
+//!
+//! The group that receives a forwarded request does not forward it again. If a pull or a settlement may have been lost
+//! between the groups, this node reports an incident, so that the affected deliveries do not count as failures (ADR
+//! 0015).
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +27,7 @@ use crate::{
     messages::leases::LeaseGuard,
 };
 
-/// How long a request waits while its queue's name is being reassigned, and how often it is retried.
+/// How long a request is retried while its queue's name is being reassigned to another group.
 const REASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -80,33 +84,34 @@ impl AuthorizedRequest<'_> {
     }
 }
 
-/// What the loss of a request or its response between groups means for leases.
+/// How a request affects leases, which determines what must happen if it or its response is lost between groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// It grants leases.
+    /// The request grants leases.
     Pull,
-    /// It ends or extends leases.
+    /// The request ends or extends leases.
     Settle,
-    /// It does neither.
+    /// The request does not affect leases.
     Other,
 }
 
 /// A request of any protocol that may belong to another group.
 pub struct Forwarding<'a> {
-    /// This group.
+    /// The queues of this node's group.
     pub local: &'a LocalQueues,
-    /// The client.
+    /// The sender of the request.
     pub caller: &'a Caller,
-    /// What another group receives.
+    /// The request as it is sent to another group.
     pub raw: &'a RawRequest,
-    /// Its effect on leases.
+    /// How the request affects leases.
     pub kind: RequestKind,
     /// The queue whose share of the memory budget the response uses.
     pub queue: &'a str,
 }
 
 impl Forwarding<'_> {
-    /// Returns the response of a group and, if that is another group, the version of its routing table.
+    /// Executes the request in `group`. Returns the response and the version of that group's routing table, or 0 if the
+    /// group is this one or the forwarding failed.
     async fn at_group<F: Future<Output = RawResponse>>(
         &self,
         group: GroupId,
@@ -119,7 +124,7 @@ impl Forwarding<'_> {
         forwarded.unwrap_or_else(|problem| (problem.into(), 0))
     }
 
-    /// Returns the response of the group that owns a queue's name. `execute` serves the request in this group.
+    /// Executes the request in the group that owns the queue's name. `execute` serves it if that is this group.
     pub async fn at_owner<F: Future<Output = RawResponse>>(
         &self,
         queue: &TubeName,
@@ -168,12 +173,12 @@ impl Forwarding<'_> {
                     .local
                     .reserve_memory(self.queue, body_bytes(&incoming))
                     .await;
-                // The other group has executed the request.
+                // The other group has already executed the request, so the error must not claim that it had no effect.
                 let permit = permit.map_err(|_| command_problem(SubmitError::OutcomeUnknown))?;
                 link::receive_response(incoming, permit).await?
             }
         };
-        // A group of feature level 2 returns no body for a route that it lacks.
+        // A group at feature level 2 responds with an empty 404 to a route that it lacks.
         if response.status() == StatusCode::NOT_FOUND
             && response.body().is_empty()
             && self.raw.method != Method::HEAD
@@ -204,7 +209,7 @@ impl Forwarding<'_> {
             }
             Err(overload) => overload,
         };
-        // An earlier release does not name the leases.
+        // An earlier release does not list the leases in the response head, so they cannot be released.
         let leases = incoming.head().leases.clone();
         let leases = leases
             .ok_or_else(|| command_problem(SubmitError::OutcomeUnknown))?
@@ -213,19 +218,20 @@ impl Forwarding<'_> {
         if !leases.is_empty() {
             let release = release_request(queue, leases.into_iter().map(Lease).collect());
             let release = link::encode_request(&Caller::node(), &release.encode());
-            // If this fails, the leases expire, and the guard keeps that from counting.
+            // If this fails, the leases expire. The guard reports an incident, so the expiry does not count as a
+            // failure.
             let _ = self.local.node()?.cluster().forward(group, release).await;
         }
         Err(overload)
     }
 }
 
-/// A forwarded response counts against the same memory budget as a local one.
+/// The size of a forwarded response. It counts against the same memory budget as a local one.
 fn body_bytes(response: &ForwardedResponse) -> usize {
     usize::try_from(response.head().body_bytes).unwrap_or(usize::MAX)
 }
 
-/// The request that returns leases without a failure.
+/// Builds the request that releases leases without counting a failure.
 pub(crate) fn release_request(
     queue: &TubeName,
     leases: Vec<Lease>,

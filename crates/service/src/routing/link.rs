@@ -1,4 +1,4 @@
-//! Requests and responses as `Link.Pass` carries them between groups.
+//! Converts requests and responses to and from the messages of `Link.Pass`, the RPC that forwards them between groups.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use trellis_api::{Code, Problem, RawRequest, RawResponse};
@@ -38,7 +38,8 @@ pub(crate) fn encode_response(response: RawResponse) -> ForwardedChunk {
     ForwardedChunk {
         status: response.status().as_u16().into(),
         headers: response.headers().iter().map(encode_header).collect(),
-        // Makes the sender try another node of this group. Overload goes back to the client, so that it backs off.
+        // This flag makes the forwarding node try another node of this group. An overload error is returned to the
+        // client instead, so that the client backs off.
         not_serving: problem_of(&response).is_some_and(|problem| {
             problem.code() == Code::NotServing && !Overload::is_overload(&problem)
         }),
@@ -53,7 +54,7 @@ pub(crate) fn encode_response(response: RawResponse) -> ForwardedChunk {
     }
 }
 
-/// Receives a response, which holds `permit` until it is sent.
+/// Reads a forwarded response. Its body holds `permit` until it has been sent to the client.
 pub(crate) async fn receive_response(
     incoming: ForwardedResponse,
     permit: Permit,

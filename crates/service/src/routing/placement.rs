@@ -1,4 +1,4 @@
-//! Which group owns what.
+//! Determines which group owns a queue, and which stores the tokens.
 
 use trellis_api::Problem;
 use trellis_types::{GroupId, TubeName};
@@ -14,7 +14,8 @@ pub(crate) fn remote_owner(local: &LocalQueues, queue: &TubeName) -> Option<Grou
     Some(table.owner(queue)).filter(|owner| *owner != home)
 }
 
-/// Messages move between queues in a single command, so both queues must be in the same group.
+/// Checks that two queues are in the same group. Messages move between queues in a single command, which cannot span
+/// groups.
 pub fn check_same_group(
     local: &LocalQueues,
     queue: &TubeName,

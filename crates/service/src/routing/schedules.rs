@@ -1,4 +1,5 @@
-//! A schedule is stored in the group that owns its queue, so its name does not identify the group.
+//! Routes requests for schedules. A schedule is stored in the group that owns its queue, so its name alone does not
+//! identify the group, and the groups have to be searched.
 
 use http::StatusCode;
 use serde::Deserialize;
@@ -49,12 +50,12 @@ async fn search(call: &AuthorizedRequest<'_>, groups: &[GroupId]) -> RawResponse
         let (response, _) = call.at_group(*group).await;
         match link::error_code(&response) {
             Some(Code::ScheduleNotFound) => missing = Some(response),
-            // Earlier releases send no body in response to HEAD.
+            // Earlier releases send no body in response to HEAD, so only the status is available.
             None if response.status() == StatusCode::NOT_FOUND => missing = Some(response),
             None if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
                 unavailable = Some(response)
             }
-            // This must not be replaced by an error that promises that nothing changed.
+            // This takes precedence over the errors below, which would tell the client that nothing changed.
             Some(Code::OutcomeUnknown) => unavailable = Some(response),
             Some(Code::NoMajority | Code::NotServing | Code::UpgradeUnfinished) => {
                 unavailable = unavailable.or(Some(response))
@@ -62,13 +63,13 @@ async fn search(call: &AuthorizedRequest<'_>, groups: &[GroupId]) -> RawResponse
             _ => return response,
         }
     }
-    // An unavailable group may have the schedule.
+    // An unavailable group may have the schedule, so its error takes precedence over "not found".
     unavailable
         .or(missing)
         .unwrap_or_else(|| Problem::unexpected().into())
 }
 
-/// Checks that only `owner` has a schedule of this name. Two of them would send everything twice.
+/// Checks that no group other than `owner` has a schedule of this name. Two of them would send every message twice.
 async fn check_unique(
     call: &AuthorizedRequest<'_>,
     name: &str,
@@ -91,7 +92,8 @@ async fn check_unique(
         }
     }
     let is_dry_run = DryRun::decode(call.cx.raw.query()).is_ok_and(|query| query.dry_run);
-    // An existing schedule passed this check when it was created.
+    // An unavailable group blocks only the creation of a schedule. An existing one passed this check when it was
+    // created.
     if let Some(group) = unavailable.filter(|_| !is_dry_run)
         && exists_in(call, name, owner).await != Some(true)
     {
@@ -128,7 +130,8 @@ async fn exists_in(call: &AuthorizedRequest<'_>, name: &str, group: GroupId) -> 
     }
 }
 
-/// The fields of a schedule that determine its queue. The owner may run a release that knows other fields.
+/// The fields of a schedule request that determine its queue. Other fields are ignored, because the owning group may
+/// run a release that knows more of them.
 #[derive(Deserialize)]
 struct ScheduleTarget {
     queue: Option<String>,

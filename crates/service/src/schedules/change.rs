@@ -20,7 +20,7 @@ use crate::{
     queues::settings::ATTEMPTS_MAX,
 };
 
-/// The body is stored in the schedule's document, in base64.
+/// The limit on the body of a schedule's message, which is stored in the schedule's document in base64.
 const BODY_BYTES_MAX: usize = 36 * 1024;
 
 pub(crate) async fn put(
@@ -47,7 +47,7 @@ pub(crate) async fn put(
     if let Some(previous) = &previous {
         schedule.inherit_from(previous.clone());
     }
-    // A one-time schedule may have run before its request is retried.
+    // A one-time schedule may have run before its request is retried, so a time in the past is accepted for a retry.
     let is_retry = idempotency_key.is_some()
         && previous
             .as_ref()
@@ -106,7 +106,8 @@ pub(crate) async fn put(
         )
     };
     match save(version, &schedule).await {
-        // The schedule may have just run. Failing here would lose a secret that was generated above.
+        // The conflict may only mean that the schedule has just run. Try once more, because failing would lose a secret
+        // that was generated above.
         Err(problem) if problem.code() == Code::Conflict && body.url.is_some() && version != 0 => {
             let (current, version) = find(cx.local, &name).await?;
             let has_only_run = previous.is_some_and(|mut previous| {
@@ -192,7 +193,8 @@ fn parse(
                 problem.with_field("cron")
             }
             TimingError::Zone(_) => problem.with_field("zone"),
-            // Released clients take this code with the field `at` to mean that the time has passed.
+            // This error has no field, because released clients take this code with the field `at` to mean that the
+            // time has passed.
             TimingError::At(_) => problem,
         }
     };

@@ -98,7 +98,7 @@ pub(crate) async fn show(
     ))
 }
 
-/// A schedule of this group, with the version of its document.
+/// Returns a schedule of this group, with the version of its document.
 pub(crate) async fn find(
     local: &LocalQueues,
     name: &str,

@@ -29,7 +29,8 @@ pub(super) fn schedule(
     };
     let last = schedule.last.as_ref();
     let failure = diagnose(local, name, schedule, now);
-    // Nodes of the previous release cannot read a list that has this status.
+    // The status `Failed` is reported only from feature level 3, because older nodes cannot parse a list that contains
+    // it.
     let failed = failure
         .as_ref()
         .filter(|diagnosis| diagnosis.has_failed && local.at_level_3())
@@ -67,11 +68,12 @@ pub(super) fn schedule(
 
 struct Failure {
     error: String,
-    /// A run has failed already; otherwise the next one will.
+    /// True if a run has already failed, and false if only the next one is expected to fail.
     has_failed: bool,
 }
 
-/// Why a schedule does not work. This is derived from the state of its queue, so it cannot become stale.
+/// Explains why a schedule does not work, or returns `None` if no problem is known. The reason is not stored, but
+/// derived from the state of its queue.
 fn diagnose(
     local: &LocalQueues,
     name: &str,
@@ -98,7 +100,7 @@ fn diagnose(
             has_failed: next <= now && !schedule.paused,
         });
     }
-    // A shared queue's totals say nothing about this schedule's messages.
+    // Only the totals of the schedule's own queue reflect its messages. Another queue may have other producers.
     let failed = failed.filter(|_| schedule_queue_name(name).is_ok_and(|own| own == queue))?;
     let stopped = Annotations::read(&annotations?).consumer?.stopped;
     let cause = stopped.or_else(|| local.push().ok()?.last_error(&queue));

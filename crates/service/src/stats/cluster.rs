@@ -73,7 +73,7 @@ pub(crate) async fn show(
     })
 }
 
-/// The patterns assigned to a group, including those that it shares with others.
+/// Returns the queue name patterns that are assigned to a group, including those that it shares with other groups.
 fn patterns(table: &RoutingTable, group: GroupId) -> Vec<String> {
     let is_assigned = |rule: &&RoutingRule| rule.from.as_ref().unwrap_or(&rule.to).contains(&group);
     let patterns = table.rules().filter(is_assigned);

@@ -16,7 +16,8 @@ const KEYS_MAX: usize = 100;
 /// The number of minutes over which rates are averaged.
 const RATE_WINDOW_MINUTES: u64 = 5;
 
-/// The last `count` steps, oldest first, including the current one. Steps without events are not stored.
+/// Returns the number and totals of the last `count` time buckets, oldest first and including the current one. Buckets
+/// without events are not stored, and are returned as zeros.
 fn steps(
     series: &TimeSeries,
     totals: Totals,
@@ -41,7 +42,7 @@ fn steps(
         .collect()
 }
 
-/// [`steps`] for a managed queue.
+/// Returns the [`steps`] of a managed queue, or `None` if there is no such queue.
 pub(super) fn queue_steps(
     replica: &StateView<'_>,
     queue: &TubeName,

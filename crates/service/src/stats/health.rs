@@ -23,7 +23,7 @@ pub struct QueueHealth {
     pub dead_letters: u64,
     /// See [`Schedule::has_missed_run`].
     pub missed_schedules: u64,
-    /// Whether webhooks and schedules are paused, and there are any.
+    /// Whether webhooks and schedules are paused while at least one of them exists.
     pub is_outgoing_paused: bool,
 }
 

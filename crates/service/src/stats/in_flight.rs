@@ -19,7 +19,7 @@ use crate::{
 };
 
 const LIMIT_MAX: usize = 100;
-/// Limits how long one read blocks `apply`.
+/// The number of messages per read, which limits how long a read blocks `apply`.
 pub(super) const EXAMINED_PER_READ: usize = 10_000;
 /// The most messages that one request examines.
 pub(super) const EXAMINED_MAX: usize = 100_000;

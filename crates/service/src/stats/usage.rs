@@ -1,4 +1,4 @@
-//! Metered operations across all groups.
+//! Counts the metered operations of all groups, by day and by queue.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -20,11 +20,12 @@ use crate::{
     local::LocalQueues,
 };
 
-/// Limits how long one read blocks `apply`.
+/// The number of tubes per read, which limits how long a read blocks `apply`.
 const TUBES_PER_READ: usize = 5_000;
-/// The number of queues that are listed.
+/// Only this many queues are listed, those with the most operations.
 const QUEUES_LISTED_MAX: usize = 1_000;
-/// Counting many queues takes longer than listing a page of them.
+/// How long to wait for another group. It exceeds the timeout for lists, because counting many queues takes longer than
+/// listing a page of them.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn show(
@@ -69,7 +70,7 @@ pub(crate) async fn show(
     })
 }
 
-/// Operations of this group, by day and by queue.
+/// Returns this group's operations in the last `count` days, by day and by queue.
 async fn local_usage(
     local: &LocalQueues,
     caller: &Caller,
@@ -79,7 +80,7 @@ async fn local_usage(
     let mut queues = Vec::new();
     for offset in (0..).step_by(TUBES_PER_READ) {
         let caller = caller.clone();
-        // Summed during the read, because the steps of all its queues together would take 25 MB.
+        // The sums are computed inside the read, because returning the daily totals of all its queues would take 25 MB.
         let result = local.read_linearizable(move |replica| {
             let tubes = replica.machine.tubes().skip(offset).take(TUBES_PER_READ);
             let mut tubes = tubes.peekable();

@@ -1,4 +1,4 @@
-//! The workers of all queues and plain tubes, and what they hold.
+//! Lists the workers of all queues and plain tubes, with the messages that they are processing.
 
 use std::{
     cmp::Reverse,
@@ -194,7 +194,7 @@ fn render(worker: Option<&WorkerInfo>, activity: WorkerActivity, now: Timestamp)
         .longest_running
         .into_iter()
         .map(|(since, job, queue)| {
-            // A hold from before feature level 2 has no start.
+            // A reservation that was made below feature level 2 has no start time.
             let since = if since.0 == 0 { now } else { since };
             HeldMessage {
                 id: message_id(job),

@@ -12,18 +12,18 @@ use crate::{
 
 /// A worker's credentials. They are verified again for each batch, because a token can be revoked.
 pub enum WorkerAuth {
-    /// A client of this node.
+    /// A worker that is connected to this node.
     Client {
-        /// The authenticator of its port.
+        /// The authenticator of the port that the worker connected to.
         authenticator: Authenticator,
-        /// Its address.
+        /// The worker's address.
         address: SocketAddr,
-        /// The headers of its opening request.
+        /// The headers of the request that opened the connection.
         headers: HeaderMap,
-        /// Its share of the port's connections.
+        /// Counts the connection against the client's share of the port's connections.
         connection: Permit,
     },
-    /// A client of another group's node, which verifies its token.
+    /// A worker that is connected to a node of another group. That node verifies its token.
     Forwarded(Caller),
 }
 
@@ -49,7 +49,8 @@ impl WorkerAuth {
         matches!(self, Self::Client { headers, .. } if headers.contains_key(AUTHORIZATION))
     }
 
-    /// The error for a worker whose token is no longer valid. A failed lookup is reported with its next batch.
+    /// Returns an error if the worker's token no longer allows it to consume any queue. A failed lookup is ignored
+    /// here, and is reported with the next batch.
     pub(super) async fn revocation(&self) -> Option<Problem> {
         let caller = self.caller().await.ok()?;
         let denied = caller.check(Permission::AnyQueue(Access::Consume)).err()?;

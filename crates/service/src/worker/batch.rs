@@ -21,14 +21,15 @@ use crate::{
     messages::leases::{lease_of, settle},
 };
 
-/// The total size of the bodies, unless there is only one. Many clients refuse frames above 1 MiB.
+/// The limit on the total size of a batch's bodies, which a single large message may exceed. Many WebSocket clients
+/// refuse frames above 1 MiB.
 const BATCH_BYTES_MAX: u64 = 256 * 1024;
 /// How often a batch that is not full checks for more messages.
 const FILL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before a pull is retried when there is no quorum.
 const NO_MAJORITY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Delivers one batch of a queue at a time.
+/// A worker's subscription to a queue. It has at most one batch outstanding at a time.
 #[derive(Clone, Debug)]
 pub(super) struct Subscription {
     pub(super) queue: TubeName,
@@ -46,11 +47,11 @@ pub(super) struct CollectedBatch {
     pub(super) messages: Result<Vec<DeliveredMessage>, CollectError>,
 }
 
-/// Why there is no batch.
+/// Why a subscription produced no batch.
 pub(super) enum CollectError {
     /// The subscription has failed.
     Subscription(Problem),
-    /// This node is shutting down.
+    /// This node is shutting down, or its session for the pull has ended.
     NodeStopping,
 }
 
@@ -84,7 +85,7 @@ pub async fn pull_until(
         .await
 }
 
-/// Waits for the first messages, lets the batch fill, and pulls the rest.
+/// Waits for the first messages of a batch, and then adds more until the batch is full or its fill time is over.
 pub(super) async fn collect(
     local: LocalQueues,
     subscription: Subscription,
@@ -121,7 +122,7 @@ pub(super) async fn collect(
     }
 }
 
-/// Adds messages until the batch cannot grow or its time is up.
+/// Adds messages until the batch is full or its fill time is over. Returns the session, unless it has ended.
 async fn fill(
     local: &LocalQueues,
     subscription: &Subscription,
@@ -168,7 +169,7 @@ async fn fill(
         has_waited = true;
     }
     if has_waited {
-        // The timeout must start when the worker receives the batch.
+        // Restart the processing timeouts, so that the time spent filling the batch is not taken from the worker.
         let extended = batch
             .iter()
             .map(|message| (lease_of(message), Disposition::Extend(Seconds(0))));
@@ -177,7 +178,7 @@ async fn fill(
     Some(worker)
 }
 
-/// Filling may use at most half of the messages' remaining timeout.
+/// Returns how long a batch may be filled. That is at most half of the shortest remaining timeout of its messages.
 fn fill_time_limit(
     local: &LocalQueues,
     subscription: &Subscription,

@@ -12,10 +12,12 @@ use trellis_types::GroupId;
 use super::auth::WorkerAuth;
 use crate::{auth::access::Caller, error::forward_problem, local::LocalQueues};
 
-/// The number of frames buffered for the worker. A frame can have megabytes, which no budget covers.
+/// The number of relayed frames that are buffered for the worker. It is small because a frame can take megabytes, which
+/// no memory budget covers.
 const BUFFERED_FRAMES: usize = 1;
 
-/// A forwarded session numbers its batches from here, so a number identifies its group. Numbers stay below 2^53 for JSON.
+/// Returns the base of the batch numbers in a forwarded session, so that a batch number identifies its group. The
+/// numbers stay below 2^53, the limit for exact integers in JavaScript.
 pub(super) fn first_batch(group: GroupId) -> u64 {
     (u64::from(group.0) + 1) << 32
 }
@@ -34,7 +36,7 @@ struct FrameHead {
     results: Option<IgnoredAny>,
 }
 
-/// A frame of a group's session, or `None` at its end.
+/// A frame from the session in a group, or `None` when that session has ended.
 type RelayedFrame = (GroupId, Option<String>);
 
 pub(super) struct RemoteSessions {
@@ -45,7 +47,7 @@ pub(super) struct RemoteSessions {
     receiver: mpsc::Receiver<RelayedFrame>,
     /// The batches that the worker has received and not settled.
     unsettled: BTreeSet<u64>,
-    /// New batches are not relayed. They are released when their session closes.
+    /// Whether new batches are withheld from the worker. Their messages are released when the remote session closes.
     is_draining: bool,
 }
 
@@ -89,7 +91,8 @@ impl RemoteSessions {
         }
     }
 
-    /// Relays no more batches, and ends the sessions whose batches are settled. Returns whether all have ended.
+    /// Stops relaying new batches, and ends the sessions whose batches are all settled. Returns whether all sessions
+    /// have ended.
     pub(super) fn drain(&mut self) -> bool {
         self.is_draining = true;
         let is_idle = |group: &GroupId, _: &mut _| {
@@ -129,7 +132,7 @@ impl RemoteSessions {
                         return;
                     }
                 }
-                // The worker may have disconnected.
+                // Sending fails if the worker has disconnected, and then nothing needs to be reported.
                 let _ = sender.send((to, None)).await;
             });
             self.sessions.insert(to, outgoing);
@@ -138,7 +141,8 @@ impl RemoteSessions {
             text: String::from_utf8_lossy(text).into_owned(),
             ..WorkerUpstream::default()
         };
-        // Waiting here could deadlock, because the other node may be waiting for this one to read.
+        // Do not wait for space in the channel. That could deadlock, because the other node may be waiting for this one
+        // to read.
         let sent = self
             .sessions
             .get(&to)
@@ -164,7 +168,8 @@ impl RemoteSessions {
 }
 
 fn end_session(outgoing: &mpsc::Sender<WorkerUpstream>, is_clean: bool) {
-    // If this is lost, the deliveries do not count as failed.
+    // If this frame is lost, the other node sees only the end of the stream, and does not count the deliveries as
+    // failed.
     let _ = outgoing.try_send(WorkerUpstream {
         closed_cleanly: is_clean,
         disconnected: !is_clean,

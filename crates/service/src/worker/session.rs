@@ -35,7 +35,7 @@ use crate::{
     routing::placement::remote_owner,
 };
 
-/// The most subscriptions of one worker.
+/// The maximum number of subscriptions in one session. Each has one batch at a time.
 const BATCHES_MAX: usize = 100;
 /// The default of `max_batch_size`.
 const BATCH_SIZE_DEFAULT: u32 = 10;
@@ -49,7 +49,7 @@ struct Batch {
     worker: Worker,
 }
 
-/// How a session ends. Only `Disconnected` fails its deliveries.
+/// How a session ends. Only `Disconnected` counts its unsettled deliveries as failures.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SessionEnd {
     Redirected,
@@ -65,7 +65,8 @@ pub(crate) struct WorkerSession {
     last_batch: u64,
     collecting: FuturesUnordered<BoxFuture<'static, CollectedBatch>>,
     cancel: watch::Sender<bool>,
-    /// A node that the session uses is shutting down, so the session ends once its batches are settled.
+    /// Whether the session ends once its batches are settled. This is set when this node shuts down, or a session on
+    /// this node or in another group has ended.
     is_draining: bool,
 }
 
@@ -130,7 +131,8 @@ impl WorkerSession {
                 frame = self.remote.receive() => match frame {
                     Some(text) if self.remote.is_authorized(&self.auth).await => transport.send(text).await,
                     Some(_) => break,
-                    // The worker has lost a group's subscriptions, and restores them when it reconnects.
+                    // The session in another group has ended. Drain this one too, so that the worker reconnects and
+                    // subscribes again.
                     None => {
                         self.is_draining = true;
                         true
@@ -175,7 +177,7 @@ impl WorkerSession {
             }
         };
         let (results, problem) = match outcome {
-            // A subscription is confirmed by its first batch.
+            // A subscription gets no reply except its first batch, and the reply to a forwarded frame arrives later.
             Ok(None) => return true,
             Ok(results) => (results, None),
             Err(problem) => (None, Some(problem)),
@@ -190,7 +192,7 @@ impl WorkerSession {
         send(transport, &reply).await
     }
 
-    /// The other group that a frame concerns.
+    /// Returns the group to which a frame must be forwarded, or `None` if this session handles it.
     fn remote_group(&self, frame: &WorkerFrame) -> Option<GroupId> {
         if self.auth.is_forwarded() {
             return None;
@@ -204,7 +206,7 @@ impl WorkerSession {
         }
     }
 
-    /// The reply arrives later through [`RemoteSessions::receive`].
+    /// Forwards a frame to another group. The reply arrives later through [`RemoteSessions::receive`].
     async fn forward(
         &mut self,
         to: GroupId,
@@ -224,7 +226,7 @@ impl WorkerSession {
         self.remote.forward(&self.local, to, &caller, text).await
     }
 
-    /// Subscribing to the same queue again allows one more concurrent batch.
+    /// Adds a subscription. Subscribing to the same queue again allows one more concurrent batch.
     async fn subscribe(&mut self, queue: &str, frame: &WorkerFrame) -> Result<(), Problem> {
         let has_no_outcome =
             frame.ack.is_empty() && frame.retry.is_empty() && frame.error.is_none();
@@ -259,7 +261,8 @@ impl WorkerSession {
         Ok(())
     }
 
-    /// Repeated for each batch, because the token or the queue's consumer may have changed.
+    /// Checks that the worker may consume the queue. This is repeated for each batch, because the token or the queue's
+    /// consumer may have changed.
     async fn check_access(&mut self, queue: &TubeName) -> Result<Caller, Problem> {
         let caller = self.auth.consumer_of(queue.as_str()).await?;
         check_consumer(&self.local, queue, DeliveryKind::Function).await?;
@@ -351,7 +354,8 @@ impl WorkerSession {
                     rendered.push(delivery);
                     leases.push(render::lease_id(&message));
                 }
-                // The message returns when its delivery times out.
+                // The body cannot be read. The message is left out, and returns to its queue when its delivery times
+                // out.
                 Err(_) => self.local.report_incident(&queue),
             }
         }
@@ -375,7 +379,8 @@ impl WorkerSession {
         send(transport, &reply).await
     }
 
-    /// Messages that the frame does not name succeed, unless it has an error.
+    /// Settles a batch. Messages in `ack` are acknowledged and those in `retry` fail. The others fail if the frame has
+    /// an `error`, and are acknowledged otherwise.
     async fn settle(&mut self, number: u64, frame: WorkerFrame) -> Result<Settled, Problem> {
         if frame.max_batch_size.or(frame.max_batch_wait_ms).is_some() || frame.encoding.is_some() {
             let detail = "max_batch_size, max_batch_wait_ms and encoding require `queue`";
@@ -428,7 +433,8 @@ impl WorkerSession {
         Ok(results)
     }
 
-    /// Returns undelivered messages without a failure. Delivered ones fail unless the worker left cleanly.
+    /// Ends the session. Messages that the worker has not received are released. Unsettled ones are also released if
+    /// `is_clean`, and otherwise count as failed.
     async fn close(mut self, is_clean: bool) {
         self.cancel.send_replace(true);
         self.remote.close(is_clean);

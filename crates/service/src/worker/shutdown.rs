@@ -1,4 +1,5 @@
-//! Lets a stopping process wait until its workers have been told. Otherwise they would see a broken connection.
+//! Lets a stopping process wait until its worker sessions have closed. Otherwise the workers would see a broken
+//! connection instead of being redirected.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -11,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 static OPEN_SESSIONS: AtomicUsize = AtomicUsize::new(0);
 
-/// Counts a session until its closing handshake is complete.
+/// A guard that counts a session as open until its closing handshake is complete.
 #[derive(Debug)]
 pub struct OpenSession(());
 

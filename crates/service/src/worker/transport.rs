@@ -1,4 +1,4 @@
-//! The connection of a worker.
+//! The transport that carries a worker's frames: a WebSocket, or a stream from a node of another group.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(30);
 pub enum WorkerEvent {
     /// A JSON frame.
     Frame(Bytes),
-    /// The worker left cleanly, or the cluster failed. Its messages return without a failure.
+    /// The worker closed the connection cleanly, or the cluster failed. Its messages are released without counting a
+    /// failure.
     Closed,
     /// The worker's connection broke. Its deliveries count as failed.
     Disconnected,
@@ -38,7 +39,7 @@ pub trait WorkerTransport: Send {
     fn close(self) -> impl Future<Output = ()> + Send;
 }
 
-/// The `Link.Work` stream from the node that has the worker's connection.
+/// The `Link.Work` stream from the node of another group to which the worker is connected.
 pub(crate) struct LinkTransport {
     pub(crate) incoming: BoxStream<'static, WorkerUpstream>,
     pub(crate) outgoing: mpsc::Sender<WorkerDownstream>,

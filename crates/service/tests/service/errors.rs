@@ -75,7 +75,7 @@ fn validation_errors_name_their_field() {
 fn errors_are_the_same_in_every_group() {
     let groups = Group::pair();
     let mut compared = 0;
-    // Each name is a schedule whose queue no longer exists.
+    // Create a schedule of each name, and then delete its queue.
     for name in ["near", "far"] {
         let queue = groups[0].create_queue(name);
         groups[0]
@@ -122,7 +122,7 @@ fn errors_are_the_same_in_every_group() {
     }
 }
 
-/// `trellis apply` skips a schedule whose time has passed, and recognizes it by the field.
+/// `trellis apply` skips a schedule whose time has passed, and recognizes that error by its field `at`.
 #[test]
 fn an_invalid_time_is_not_reported_as_a_past_one() {
     let group = Group::start();

@@ -1,4 +1,4 @@
-//! Leases that reach no worker.
+//! Tests that a lease that reaches no worker costs its message no attempt, and that ordinary timeouts still count.
 
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ fn a_pull_that_waits_for_memory_costs_no_attempt() {
     );
 }
 
-/// Returns the failures of a message in `q` after one lease has expired, while `meanwhile` was called repeatedly.
+/// Lets the leases of a message in `q` expire until one counts as a failure, for at most 20 deliveries. Returns the
+/// message's failure count. `meanwhile` is called before each pull.
 fn failures_after_a_timeout(group: &Group, mut meanwhile: impl FnMut()) -> u32 {
     let queue = name("q");
     let settings = body(json!({"retry_delay_s": 0}));
@@ -63,7 +64,7 @@ fn failures_after_a_timeout(group: &Group, mut meanwhile: impl FnMut()) -> u32 {
         .call(SendMessages::request(queue.clone(), message))
         .expect("sent");
     let pull = PullMessages::request(queue, body(json!({"timeout_s": 1})));
-    // A busy machine causes real faults, which excuse some of the deliveries.
+    // A busy machine causes real cluster faults, and a timeout during one is not counted.
     let mut deliveries = 0;
     loop {
         meanwhile();

@@ -49,7 +49,7 @@ impl From<MessageAttribute> for AttributeValue {
 }
 
 impl AttributeValue {
-    /// At least the size that it adds to its message, without its name.
+    /// The size that the attribute's type and value add to its message. A binary value counts with its decoded size.
     pub(super) fn bytes(&self) -> usize {
         let binary = self
             .binary_value
@@ -104,9 +104,10 @@ impl AttributeValue {
     }
 }
 
-/// Whether a text has only the characters of XML 1.0.
+/// Whether a text has only the characters that XML 1.0 allows, as SQS requires.
 pub(super) fn is_text(text: &str) -> bool {
-    // The two excluded characters outside of ASCII start with 0xEF. Most bodies need no decoding.
+    // The fast path avoids decoding most bodies. In UTF-8, the only excluded characters outside of ASCII (U+FFFE and
+    // U+FFFF) start with 0xEF.
     text.bytes().fold(true, |is_plain, byte| {
         is_plain & (byte >= b' ') & (byte != 0xEF)
     }) || text
@@ -182,7 +183,8 @@ pub(super) fn md5_of_body(body: &str) -> String {
     hex::encode(Md5::digest(body))
 }
 
-/// SDKs compute the same sum, and reject a response that differs. `None` if there are no attributes.
+/// Computes the MD5 sum of the attributes, or returns `None` if there are none. SDKs compute the same sum, and reject a
+/// response that differs.
 pub(super) fn md5_of_attributes(attributes: &Attributes) -> Option<String> {
     let mut md5 = (!attributes.is_empty()).then(Md5::new)?;
     let add = |md5: &mut Md5, bytes: &[u8]| {

@@ -1,4 +1,5 @@
-//! Message IDs, sequence numbers and receipt handles. All are derived from the job, so any node understands them.
+//! Message IDs, sequence numbers and receipt handles. They are derived from the job ID instead of being stored, so any
+//! node of the group can create and check them.
 
 use crc32c::{crc32c, crc32c_append};
 use trellis_api::fields::{LeaseId, message_uuid};
@@ -7,7 +8,8 @@ use trellis_types::{JobId, TubeName};
 
 use crate::error::{Kind, Result, invalid};
 
-/// The identifiers of one group. A restored cluster has other ones, so old receipt handles cannot settle its messages.
+/// Creates and parses the identifiers of one group. They depend on its cluster ID, which a restore changes, so old
+/// receipt handles cannot settle the messages of a restored cluster.
 #[derive(Clone, Copy)]
 pub(super) struct IdCodec {
     cluster_hash: u64,
@@ -44,7 +46,8 @@ impl IdCodec {
     }
 }
 
-/// The lease in a receipt handle, which may be of another queue or cluster.
+/// Extracts the lease from a receipt handle without verifying its checksum, so it may belong to another queue or
+/// cluster.
 pub(super) fn unverified_lease(handle: &str) -> Option<LeaseId> {
     let mut parts = handle.split('-');
     Some(LeaseId {
@@ -53,12 +56,12 @@ pub(super) fn unverified_lease(handle: &str) -> Option<LeaseId> {
     })
 }
 
-/// It has twenty digits, as on AWS, so it also sorts as text.
+/// Formats a FIFO sequence number. It has twenty digits, as on AWS, so it also sorts correctly as text.
 pub(super) fn sequence_number(job: JobId) -> String {
     format!("1{:019}", job.0)
 }
 
-/// Checks a group ID, deduplication ID or attempt ID.
+/// Checks a message group ID, deduplication ID or receive attempt ID.
 pub(super) fn check_token(parameter: &str, token: &str) -> Result<()> {
     match (1..=128).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
         true => Ok(()),

@@ -1,4 +1,4 @@
-//! `ReceiveMessage`
+//! The `ReceiveMessage` action, which is a pull that grants leases.
 
 use std::collections::BTreeMap;
 
@@ -42,9 +42,10 @@ use crate::{
 };
 
 const MESSAGES_MAX: u32 = 10;
-/// With a visibility timeout of 0, messages are leased only while their bodies are read.
+/// The lease for a receive with a visibility timeout of 0. It only has to cover reading the bodies, and is ended before
+/// the response.
 const READ_LEASE: Seconds = Seconds(30);
-/// Marks a body that SQS cannot carry as it is.
+/// The attribute that marks a body that was encoded because SQS cannot carry it unchanged.
 const ENCODING_ATTRIBUTE: &str = "Trellis.Encoding";
 /// Marks the response to a repeated `ReceiveRequestAttemptId`.
 const REPLAYED_HEADER: HeaderName = HeaderName::from_static("trellis-replayed");
@@ -129,7 +130,7 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         tube: name,
         messages_max: max.unwrap_or(1),
         bytes_max: cx.local.pulled_bytes_max(),
-        // Always given, because a beanstalkd job has its own time to run.
+        // Always set the timeout. Otherwise a job that was put over the beanstalkd protocol would use its own TTR.
         timeout: Some(if visibility == 0 {
             READ_LEASE
         } else {
@@ -144,7 +145,7 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
     };
     let ids = IdCodec::new(cx.local)?;
     let leased = pull_leases(cx.local, cx.caller, pull).await?;
-    // A repeated request starts the visibility timeout again.
+    // A timeout of 0 ends the leases now, and a repeated request restarts their timeout.
     if visibility == 0 || leased.replayed {
         settle_leased(cx, &queue, &leased, visibility_disposition(visibility)).await;
     }
@@ -171,7 +172,8 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
     Ok(response.map(|body| leased.permit.attach(body)))
 }
 
-/// The leases that no earlier response has delivered. Another group may have built the response.
+/// Returns the leases in a response that no earlier response has delivered. They are parsed from the body, because
+/// another group may have built the response.
 pub(crate) fn new_leases_in(response: &RawResponse) -> Vec<Lease> {
     if response.headers().contains_key(REPLAYED_HEADER) {
         return Vec::new();
@@ -194,7 +196,8 @@ fn request_id(cx: &Context<'_>, attempt_id: &str) -> Result<IdempotencyKey> {
     })
 }
 
-/// If this fails, the client still gets the messages, and their leases expire without counting as failures.
+/// Settles all leased messages with one disposition. If this fails, the client still gets the messages, and their
+/// leases expire without counting as failures.
 async fn settle_leased(
     cx: &Context<'_>,
     queue: &Settings,
@@ -271,7 +274,8 @@ impl Renderer<'_> {
         metadata: SqsMetadata,
     ) -> BTreeMap<&'static str, String> {
         let (view, endpoint, is_fifo) = (&leased.view, &self.cx.endpoint, self.queue.is_fifo());
-        // The attempt number would include deliveries that the cluster interrupted, and those before a redrive.
+        // The receive count is derived from failures. The attempt number would also include deliveries that the cluster
+        // interrupted, and those before a redrive.
         let source = view
             .dead_letter
             .as_ref()
@@ -303,7 +307,8 @@ impl Renderer<'_> {
         add("SenderId", &|| Some(endpoint.account.clone()));
         add("SentTimestamp", &|| Some(time(view.created)));
         add(TRACE_HEADER, &|| metadata.trace_header.clone());
-        // FIFO clients require a group, also for a message that another protocol sent without a key.
+        // FIFO clients require a message group ID, so a message that another protocol sent without a key uses its
+        // message ID.
         add("MessageGroupId", &|| {
             view.key
                 .clone()
@@ -312,7 +317,8 @@ impl Renderer<'_> {
         if is_fifo {
             add("SequenceNumber", &|| Some(sequence_number(view.job)));
             add("MessageDeduplicationId", &|| {
-                // Tools copy this ID when they send a dead letter back. Its source would take the original for a duplicate.
+                // A dead letter gets a new deduplication ID. Tools copy this ID when they send the message back, and
+                // the source queue would discard the original ID as a duplicate.
                 let of_dead_letter = source.map(|_| self.ids.message_id(view.job));
                 let id = of_dead_letter.or_else(|| metadata.dedup_id.clone());
                 Some(id.unwrap_or_else(|| content_dedup_id(&leased.body)))

@@ -28,7 +28,7 @@ use crate::{
 
 const DEDUP_WINDOW_MS: u64 = 300_000;
 
-/// A single message has a `QueueUrl`, and an entry of a batch has an `Id`.
+/// A `SendMessage` request, which has a `QueueUrl`, or an entry of a batch, which has an `Id`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub(crate) struct NewMessage {
@@ -156,7 +156,7 @@ impl NewMessage {
         self.message_body.len() + attributes.sum::<usize>()
     }
 
-    /// As on AWS, these errors refuse a whole batch.
+    /// Checks the parameters that a FIFO queue requires. As on AWS, these errors refuse a whole batch.
     fn check_fifo(&self, queue: &Settings) -> Result<()> {
         if self.message_group_id.is_none() {
             return Err(missing("MessageGroupId"));
@@ -211,7 +211,8 @@ impl NewMessage {
         }
     }
 
-    /// The hash is replicated state, so its input must not change.
+    /// Computes the deduplication record. Its hash is stored in the replicated state, so the hashed text must not
+    /// change.
     fn dedup(&self, queue: &Settings) -> Dedup {
         let id = self
             .message_deduplication_id
@@ -223,14 +224,14 @@ impl NewMessage {
             .filter(|_| queue.sqs.dedup_per_group)
             .unwrap_or_default();
         Dedup {
-            // Neither part can contain a space.
+            // Neither part can contain a space, so the text is unambiguous.
             hash: hash("sqs dedup", format!("{group} {id}").as_bytes()),
             mode: DedupMode::FullWindow,
             window_ms: DEDUP_WINDOW_MS,
         }
     }
 
-    /// Returns the message, and its result without the IDs.
+    /// Validates the entry. Returns the message to send, and its result without the message ID and sequence number.
     fn prepare(self, cx: &Context<'_>, queue: &Settings) -> Result<(Message, SentMessage)> {
         self.check(queue)?;
         let delay_ms = u64::from(self.delay_s(queue)?) * 1_000;
@@ -271,7 +272,7 @@ impl NewMessage {
     }
 }
 
-/// The deduplication ID of a message that has none of its own.
+/// Computes the deduplication ID of a message that has none of its own.
 pub(super) fn content_dedup_id(body: &[u8]) -> String {
     hex::encode(sha256(body))
 }

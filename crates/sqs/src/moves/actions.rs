@@ -64,7 +64,7 @@ struct ListedTask {
     started_timestamp: u64,
 }
 
-/// These actions have their own error type for a missing queue.
+/// Parses an ARN. The move task actions report a missing queue as `ResourceNotFoundException`.
 fn parse_arn(cx: &Context<'_>, arn: &str) -> Result<TubeName> {
     cx.endpoint.parse_arn(arn).map_err(|error| match error {
         Error::Sqs(Kind::QueueDoesNotExist, message) => {
@@ -79,7 +79,7 @@ pub(crate) async fn start(cx: &Context<'_>, request: StartTask) -> Result<TaskHa
     cx.check(Access::Admin, &source)?;
     let destination = request.destination_arn.filter(|arn| !arn.is_empty());
     let destination = destination.map(|arn| parse_arn(cx, &arn)).transpose()?;
-    // A redrive can reach any queue.
+    // Without a destination, each message returns to its source, which can be any queue.
     cx.caller.check(Permission::Queue(
         Access::Produce,
         destination.as_ref().map_or("*", TubeName::as_str),

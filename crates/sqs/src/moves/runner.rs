@@ -1,4 +1,7 @@
-//! Carries out move tasks on the leader. Each step is safe to repeat, so two leaders at once do no harm.
+//! Runs message move tasks on the leader.
+//!
+//! Each step moves some messages and then records its progress in the task's document. A step is safe to repeat, so
+//! neither a failover nor two leaders at once move a message twice.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,10 +23,11 @@ use crate::error::Result;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const NO_SOURCE: &str = "some messages remain, because they have no source queue, or it was deleted or closed: specify a DestinationArn";
 
-/// Runs for as long as the process does.
+/// Polls for move tasks and runs them while this node is the leader. It never returns.
 pub async fn run_move_tasks(local: LocalQueues) {
     let mut workers: BTreeMap<TubeName, JoinHandle<()>> = BTreeMap::new();
-    // The versions of the documents that have no running task, which need not be parsed again.
+    // The document and queue versions of the queues without a running task. Their documents need not be parsed again
+    // until a version changes.
     let mut idle = BTreeMap::new();
     loop {
         sleep(POLL_INTERVAL).await;
@@ -46,7 +50,7 @@ fn is_leader(local: &LocalQueues) -> bool {
 
 enum MoveWork {
     Run,
-    /// The document of this version has outlived its queue.
+    /// Remove the document with this version, because it has no tasks or its queue was deleted.
     Remove(u64),
 }
 
@@ -86,7 +90,7 @@ fn pending_work(
     pending
 }
 
-/// After an error, the next poll starts the work again.
+/// Does the work for one queue. After an error, the next poll starts it again.
 async fn perform(local: LocalQueues, queue: TubeName, work: MoveWork) {
     let result = match work {
         MoveWork::Run => run(&local, &queue).await,
@@ -128,7 +132,8 @@ async fn run(local: &LocalQueues, queue: &TubeName) -> Result<()> {
             (0, Status::Completed)
         } else if moved_before_pass.replace(task.moved) == Some(task.moved) {
             match task.destination {
-                // A consumer took the messages that the pass had found.
+                // A whole pass moved nothing. With a destination, that means a consumer took the messages that it had
+                // found.
                 Some(_) => (0, Status::Completed),
                 None => (0, Status::Failed(NO_SOURCE.to_owned())),
             }
@@ -139,7 +144,7 @@ async fn run(local: &LocalQueues, queue: &TubeName) -> Result<()> {
         Tasks::update(local, queue, |tasks| {
             if let Some(stored) = tasks.iter_mut().find(|stored| stored.id == task.id) {
                 stored.moved += moved;
-                // It may have been cancelled meanwhile.
+                // The task may have been canceled during the step.
                 if stored.is_running() {
                     (stored.status, stored.moved_before_pass) = (status.clone(), moved_before_pass);
                 }
@@ -161,7 +166,7 @@ async fn step(
     action: &BulkOperation,
     limit: u64,
 ) -> Result<(u64, Status), Problem> {
-    // Otherwise a plain tube of that name would receive the messages.
+    // Check that the destination is still a queue. Otherwise a plain tube of that name would receive the messages.
     if let BulkOperation::Move(to) = action
         && !local.read_local(|replica| replica.machine.is_queue(to))?
     {

@@ -1,4 +1,4 @@
-//! The document with a queue's tasks. The field names are a stored format.
+//! The replicated document that holds a queue's move tasks. The field names are a stored format.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
@@ -12,23 +12,24 @@ use crate::error::{Kind, Result};
 const TASKS_KEPT_MAX: usize = 10;
 const ATTEMPTS_MAX: usize = 10;
 
-/// The document has the name of the queue.
+/// The move tasks of one source queue. The document has the name of that queue.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Tasks {
-    /// The salt of the queue. A queue that is created again does not inherit the tasks.
+    /// The queue's salt, a random number chosen at its creation. A queue that is created again has another one, and so
+    /// does not inherit the tasks.
     pub(super) salt: u64,
-    /// Newest first. Only the first can be running.
+    /// The tasks, newest first. Only the first can be running.
     pub(super) tasks: Vec<Task>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Task {
     pub(super) id: u64,
-    /// Milliseconds since 1970.
+    /// When the task was started, in milliseconds since 1970.
     pub(super) started: u64,
-    /// `None` returns each message to its source.
+    /// The destination queue. If it is `None`, each message returns to its source.
     pub(super) destination: Option<TubeName>,
-    /// Messages per second.
+    /// The limit on the messages moved per second, if any.
     pub(super) rate: Option<u32>,
     pub(super) to_move: u64,
     pub(super) moved: u64,
@@ -40,7 +41,8 @@ pub(super) struct Task {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Status {
-    /// The selection excludes later messages, so repeating a step after a failover moves nothing twice.
+    /// The task is running. Its selection excludes messages that arrived later, so repeating a step after a failover
+    /// moves nothing twice.
     Running(Box<Selection>),
     Completed,
     Cancelled,
@@ -107,7 +109,7 @@ impl Tasks {
     }
 }
 
-/// A handle has the name of the queue, by which a cancellation finds its group.
+/// Builds a task handle. It contains the queue's name, by which a cancellation is routed to the right group.
 pub(super) fn handle(queue: &TubeName, id: u64) -> String {
     URL_SAFE_NO_PAD.encode(format!("{id} {queue}"))
 }

@@ -15,9 +15,9 @@ use crate::{
 };
 
 const RETENTION_SECONDS_MAX: u32 = 14 * 86_400;
-/// Some values are JSON documents, which take many times their size in memory.
+/// The size limit of an attribute's value. Some values are JSON documents, which take many times their size in memory.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
-/// Known attributes that a queue need not have.
+/// Valid attribute names for which a queue may have no value.
 pub(super) const OPTIONAL_ATTRIBUTES: [&str; 5] = [
     "Policy",
     "RedrivePolicy",
@@ -28,7 +28,7 @@ pub(super) const OPTIONAL_ATTRIBUTES: [&str; 5] = [
 const DEDUP_SCOPES: [&str; 2] = ["queue", "messageGroup"];
 const THROUGHPUT_LIMITS: [&str; 2] = ["perQueue", "perMessageGroupId"];
 
-/// The attributes that a client can set.
+/// Returns the current values of the attributes that a client can set.
 pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> BTreeMap<&'static str, String> {
     let (sqs, retention) = (&settings.sqs, settings.policy.retention);
     let mut all = BTreeMap::from([
@@ -118,7 +118,7 @@ fn set(endpoint: &Endpoint, draft: &mut SettingsDraft, attribute: Attribute<'_>)
         "FifoThroughputLimit" if is_fifo => {
             sqs.throughput_per_group = attribute.is_second_of(THROUGHPUT_LIMITS)?
         }
-        // Tools send these defaults unasked.
+        // Tools send these default values even if the user did not set them, so they are accepted.
         "Policy" | "KmsMasterKeyId" if attribute.value.is_empty() => {}
         "SqsManagedSseEnabled" if !attribute.flag()? => {}
         "KmsDataKeyReusePeriodSeconds" if attribute.number(60..=86_400)? == 300 => {}

@@ -14,7 +14,7 @@ pub(crate) async fn check_level(local: &LocalQueues) -> Result<()> {
     Ok(local.require_level_3(FEATURE).await?)
 }
 
-/// The settings as this node has applied them.
+/// Returns a queue's settings as this node has applied them.
 pub(crate) fn applied_settings(local: &LocalQueues, name: &TubeName) -> Result<Option<Settings>> {
     let found = local.read_local(|replica| {
         let (queue, _) = replica.machine.settings(name)?;
@@ -23,7 +23,7 @@ pub(crate) fn applied_settings(local: &LocalQueues, name: &TubeName) -> Result<O
     Ok(found.map(|(policy, annotations)| Settings::new(name, policy, &annotations)))
 }
 
-/// The settings, without a round trip to the leader unless the queue seems to be missing.
+/// Returns a queue's settings. It needs no round trip to the leader unless the queue seems to be missing.
 pub(crate) async fn settings(local: &LocalQueues, name: &TubeName) -> Result<Settings> {
     check_level(local).await?;
     if let Some(settings) = applied_settings(local, name)? {
@@ -33,7 +33,7 @@ pub(crate) async fn settings(local: &LocalQueues, name: &TubeName) -> Result<Set
     applied_settings(local, name)?.ok_or_else(|| Problem::no_queue(name.as_str()).into())
 }
 
-/// The settings and counts, from a linearizable read.
+/// Returns a queue's counts and settings, from a linearizable read.
 pub(crate) async fn current_queue(
     local: &LocalQueues,
     name: &TubeName,
@@ -46,7 +46,7 @@ pub(crate) async fn current_queue(
     found.ok_or_else(|| Problem::no_queue(name.as_str()).into())
 }
 
-/// The queues whose dead-letter queue this is, from a linearizable read.
+/// Returns the queues that use `name` as their dead-letter queue, from a linearizable read.
 pub(crate) async fn sources(local: &LocalQueues, name: &TubeName) -> Result<Vec<TubeName>> {
     let name = Some(name.clone());
     let found = local.read_linearizable(move |replica| {
@@ -58,7 +58,7 @@ pub(crate) async fn sources(local: &LocalQueues, name: &TubeName) -> Result<Vec<
     Ok(found.await?)
 }
 
-/// Milliseconds since 1970.
+/// Returns the milliseconds since 1970, by the median of the nodes' wall clocks.
 pub(crate) fn wall_ms(local: &LocalQueues) -> Result<u64> {
     Ok(local.node()?.data_plane().wall_ms())
 }

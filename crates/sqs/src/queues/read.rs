@@ -14,7 +14,7 @@ use crate::{
     error::{Result, invalid},
 };
 
-/// The request of an action that takes only a queue.
+/// The request of an action that takes only a queue, and the response of one that returns only its URL.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub(crate) struct QueueUrl {
@@ -47,7 +47,8 @@ pub(crate) struct GetQueueAttributes {
     others: NumberedNames,
 }
 
-/// Kombu 5.3 and 5.4 put the Query protocol's `AttributeName.N` into JSON. Any other unknown member is refused.
+/// The unknown members of a request. Kombu 5.3 and 5.4 put the Query protocol's `AttributeName.N` into JSON, so those
+/// are accepted. Any other is refused.
 #[derive(Deserialize)]
 #[serde(transparent)]
 pub(crate) struct NumberedNames(BTreeMap<String, Value>);

@@ -24,7 +24,7 @@ const SOURCES_MAX: usize = 10;
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct RedrivePolicy {
     dead_letter_target_arn: String,
-    /// A number or a string.
+    /// Clients send this as a number or as a string.
     max_receive_count: Option<Value>,
 }
 
@@ -48,14 +48,16 @@ fn invalid_value(attribute: &str, reason: impl std::fmt::Display) -> Error {
     invalid(format!("invalid {attribute}: {reason}"))
 }
 
-/// Another account is an invalid value here; the queue of the request does exist.
+/// Parses an ARN in a policy. Every error is reported as an invalid value, because `QueueDoesNotExist` would refer to
+/// the request's own queue.
 fn parse_arn(endpoint: &Endpoint, attribute: &str, arn: &str) -> Result<TubeName> {
     endpoint
         .parse_arn(arn)
         .map_err(|error| invalid_value(attribute, error.into_parts().1))
 }
 
-/// `None` also if retries are unlimited, which SQS cannot express.
+/// Renders the `RedrivePolicy`. Returns `None` if the queue has no dead-letter queue, or if its retries are unlimited,
+/// which SQS cannot express.
 pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> Option<String> {
     let (queue, retries) = settings
         .policy
@@ -68,7 +70,7 @@ pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> Option<String>
     Some(json!({"deadLetterTargetArn": arn, "maxReceiveCount": u64::from(retries) + 1}).to_string())
 }
 
-/// An empty text removes the policy.
+/// Sets the `RedrivePolicy`. An empty text removes it.
 pub(super) fn set_policy(endpoint: &Endpoint, settings: &mut Settings, text: &str) -> Result<()> {
     const NAME: &str = "RedrivePolicy";
     if text.is_empty() {
@@ -98,7 +100,7 @@ pub(super) fn set_policy(endpoint: &Endpoint, settings: &mut Settings, text: &st
     Ok(())
 }
 
-/// Without its dead-letter queue, an SQS queue retries indefinitely.
+/// Removes the dead-letter queue together with the retry limit, because an SQS queue without one retries indefinitely.
 pub(super) fn detach(settings: &mut Settings) {
     if settings.policy.dead_letter_queue.take().is_some() {
         settings.policy.max_retries = None;
@@ -106,7 +108,7 @@ pub(super) fn detach(settings: &mut Settings) {
     settings.sqs.dead_letter_arn = None;
 }
 
-/// An empty text removes the policy.
+/// Sets the `RedriveAllowPolicy`. An empty text removes it.
 pub(super) fn set_allow_policy(
     endpoint: &Endpoint,
     draft: &mut SettingsDraft,
@@ -142,7 +144,7 @@ pub(super) fn set_allow_policy(
     Ok(())
 }
 
-/// Checks a new dead-letter queue. The node must have caught up.
+/// Checks the dead-letter queue if it has changed. The caller must have caught up with the leader.
 pub(super) fn check_target(
     cx: &Context<'_>,
     before: Option<&ManagedView>,

@@ -1,4 +1,4 @@
-//! A queue's settings as SQS sees them: its policy, and what only SQS needs, which is stored in its notes.
+//! A queue's settings as SQS sees them: its policy, and the SQS attributes that are stored in its annotations.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::error::{Result, invalid};
 pub(crate) const VISIBILITY_SECONDS_MAX: u32 = 12 * 3_600;
 const TAGS_MAX: usize = 50;
 
-/// What sending and receiving need.
+/// The settings of a queue that SQS actions use.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) name: TubeName,
@@ -46,7 +46,8 @@ impl Settings {
     }
 }
 
-/// Settings that are being changed, with the notes of other features.
+/// A queue's settings while they are being changed. It keeps the queue's other annotations, such as its consumer and
+/// tags.
 #[derive(Clone, Debug)]
 pub(crate) struct SettingsDraft {
     pub(crate) settings: Settings,

@@ -1,3 +1,5 @@
+//! Writes a backup from a state machine in memory, for imports.
+
 use std::io;
 
 use bytes::Bytes;
@@ -8,13 +10,10 @@ use trellis_types::{JobId, NodeId};
 
 use super::{BackupWriter, LAYOUT_VERSION};
 
-/// Hands `out` a backup of jobs that no cluster has had yet, piece by piece: `machine` is what they are,
-/// and `body` is asked for the body of each. `written` is the wall clock that belongs to the machine's time,
-/// in milliseconds since 1970.
+/// Writes a backup of `machine`, whose jobs have not been part of any cluster, and passes it to `out` in chunks.
+/// `read_body` supplies the body of each job.
 ///
-/// # Errors
-///
-/// What `body` or `out` said.
+/// `written_at_ms` is the Unix time that corresponds to the state machine's current time.
 pub fn compose_backup(
     machine: &Machine,
     version: &str,
@@ -23,7 +22,7 @@ pub fn compose_backup(
     out: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
 ) -> io::Result<()> {
     let server = machine.server();
-    // As if it were what the first entry of a log has made.
+    // The backup needs a log position, so pretend that a single entry created this state.
     let position = Position {
         term: 1,
         leader: NodeId(0),

@@ -1,43 +1,44 @@
+//! The errors that reading or restoring a backup can produce.
+
 use std::io;
 
-/// Why a backup can't be used. Each is the end of a sentence that begins with its name.
+/// A backup cannot be used. Each message completes a sentence that starts with the backup's name.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// Something else.
+    /// The input does not start with a backup's header.
     #[error("is not a Trellis backup")]
     NotABackup,
-    /// Another version's.
+    /// The backup's format version or feature level is newer than this binary supports.
     #[error(
         "was written by Trellis {version}, which is too new for this binary: use that version or a newer one"
     )]
     TooNew {
-        /// The version that wrote it.
+        /// The version of Trellis that wrote the backup.
         version: String,
     },
-    /// Not what was written.
+    /// A checksum, a count or the structure is wrong.
     #[error("is damaged: {location}: {detail}")]
     Damaged {
-        /// Where.
+        /// The damaged part, such as "block 3 at byte 1024".
         location: String,
-        /// How that shows.
         detail: String,
     },
-    /// The rest is missing.
+    /// The input ends before the trailer.
     #[error("is incomplete: it ends at byte {length}, in {location}")]
     Truncated {
-        /// Its length.
+        /// The length of the input, in bytes.
         length: u64,
-        /// Where that is.
+        /// The part in which the input ends.
         location: String,
     },
-    /// The node that wrote it had to stop.
+    /// The node that wrote the backup gave up, and recorded this reason in place of the trailer.
     #[error("is incomplete: the node stopped writing it, because {0}")]
     Aborted(String),
-    /// It can't be read.
+    /// Reading the input failed.
     #[error("cannot be read: {0}")]
     Read(io::Error),
-    /// What it holds can't be kept.
+    /// Storing the backup's content failed.
     #[error("cannot be unpacked: {0}")]
     Write(io::Error),
 }

@@ -1,3 +1,5 @@
+//! Builds a state machine from a backup, verifying all of it.
+
 use std::io::{self, Read};
 
 use trellis_queue::{Machine, Row};
@@ -5,20 +7,17 @@ use trellis_rpc::{codec::decode_row, pb};
 
 use super::{BackupError, BackupReader};
 
-/// Reads the rest of a backup and builds the machine that it is of: every checksum, body and count is
-/// looked at, and the whole by its digest. Takes the memory that a node needs for the same jobs.
+/// Reads the rest of a backup and returns its state machine. This verifies the checksums of blocks and bodies, the job
+/// counts and the digest. It needs as much memory as a node with the same jobs.
 ///
-/// Each row is shown to `take`, with what came; `after` is called behind each block.
-///
-/// # Errors
-///
-/// [`BadBackup`]; what `take` said is a [`BadBackup::Write`].
+/// `on_row` receives each row with its record, and its errors become [`BackupError::Write`]. `on_block` is called
+/// whenever a block has been read.
 pub fn load_backup<R: Read>(
     reader: &mut BackupReader<R>,
     mut on_row: impl FnMut(&Row, pb::BackupRecord) -> io::Result<()>,
     mut on_block: impl FnMut(&BackupReader<R>),
 ) -> Result<Machine, BackupError> {
-    // The machine takes rows, not errors: the first error ends them and is looked at after.
+    // `Machine::load` takes an infallible iterator, so the first error ends the iteration and is checked afterwards.
     let mut first_error = None;
     let mut records = Vec::new().into_iter();
     let mut next_row = || -> Result<Option<Row>, BackupError> {
@@ -64,7 +63,7 @@ pub fn load_backup<R: Read>(
     Ok(machine)
 }
 
-/// What a record is; a job's body is the one that its row names.
+/// Decodes a record's row, and checks that the body matches the length and checksum in it. Only a job may have a body.
 fn decode_and_verify(record: &pb::BackupRecord) -> Result<Row, BackupError> {
     let row = decode_row(&record.row).map_err(|error| BackupError::damaged("a row", error))?;
     let body = &record.body;

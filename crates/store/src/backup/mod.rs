@@ -1,6 +1,11 @@
-//! Backups: the whole state at one applied index, as rows and bodies in a file that knows nothing of
-//! RocksDB. How it lies there stands in `proto/trellis/backup.proto`; why it does so, in
-//! docs/adr/0011.
+//! Writes, reads and restores backups. A backup has all rows and bodies of the state at one applied index, in a format
+//! that is independent of RocksDB.
+//!
+//! The file consists of a header, *blocks* of rows, and a trailer. Each block is a zstd frame, preceded by a *marker*
+//! with its number, length and checksum. The header and the trailer are markers too. Markers are skippable frames, so
+//! any zstd decoder can extract the rows. A file without the trailer is incomplete.
+//!
+//! See `proto/trellis/backup.proto` and ADR 0011.
 
 mod compose;
 mod error;
@@ -18,20 +23,20 @@ pub(crate) use writer::BackupWriter;
 
 use trellis_types::limits::BODY_BYTES_MAX;
 
-/// How a backup's head, blocks and end are laid out. A reader knows all older ones.
+/// The version of the file format. A reader accepts this version and older ones.
 pub(crate) const LAYOUT_VERSION: u32 = 1;
 
-/// Begins a skippable frame of zstd: one of sixteen numbers for it.
+/// The first of the sixteen magic numbers that zstd reserves for skippable frames.
 const SKIPPABLE_FRAME_MAGIC: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
 
-/// Begins what our skippable frames hold.
+/// The first bytes inside a marker, which distinguish it from other skippable frames.
 const MARKER_PREFIX: &[u8] = b"TRELLIS";
 
-/// Bytes of a skippable frame at most: names, ids and numbers.
+/// The maximum size of a marker, which contains only names, IDs and counters.
 const MARKER_BYTES_MAX: u32 = 64 * 1024;
 
-/// Bytes that a block holds, folded or not: the largest body, its row and those that came before them.
+/// The maximum size of a block, compressed or not. It allows for the largest body being added to an almost full block.
 const BLOCK_BYTES_MAX: u32 = 2 * BODY_BYTES_MAX;
 
-/// Bytes that make a block full.
+/// The uncompressed size at which the writer closes a block.
 const BLOCK_BYTES: usize = 1024 * 1024;

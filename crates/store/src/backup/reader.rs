@@ -1,3 +1,5 @@
+//! Reads a backup block by block.
+
 use std::io::{self, Read, Seek, SeekFrom};
 
 use bytes::Bytes;
@@ -10,24 +12,24 @@ use super::{
     SKIPPABLE_FRAME_MAGIC,
 };
 
-/// Reads a backup block by block. Each is checked before it is handed out, and kept as it came for
-/// whoever copies it.
+/// Reads a backup block by block, verifying the number and checksum of each. It also exposes the raw bytes, so that a
+/// caller can copy the backup while checking it.
 pub struct BackupReader<R> {
     input: R,
-    /// Bytes read so far.
+    /// The number of bytes read so far.
     offset: u64,
-    /// What was read last, as it came: the head, a block with its mark, or the end.
+    /// The raw bytes of the part that was read last: the header, a block with its marker, or the trailer.
     raw: Vec<u8>,
-    /// Where in it the block begins.
+    /// The offset of the compressed block in `raw`.
     block_start: usize,
     header: pb::BackupHeader,
-    /// What its mark says; of no block at first.
+    /// The marker of the current block. Its number is 0 before the first block.
     block: pb::BackupBlock,
     trailer: Option<pb::BackupTrailer>,
 }
 
 impl<R: Read> BackupReader<R> {
-    /// One that has read nothing yet.
+    /// Returns a reader that has not read the header yet.
     fn new(input: R) -> Self {
         Self {
             input,
@@ -40,18 +42,14 @@ impl<R: Read> BackupReader<R> {
         }
     }
 
-    /// Reads the head.
-    ///
-    /// # Errors
-    ///
-    /// [`BadBackup`].
+    /// Reads the header, and checks that this binary supports the backup.
     pub fn open(input: R) -> Result<Self, BackupError> {
         let mut reader = Self::new(input);
         match reader.read_marker() {
             Ok(Marker::Header(header)) => reader.header = header,
             Ok(Marker::Aborted(reason)) => return Err(BackupError::Aborted(reason)),
             Ok(_) => return Err(BackupError::NotABackup),
-            // What does not begin like one is something else.
+            // Without the magic number, the input is some other file and not a damaged backup.
             Err(_)
                 if !SKIPPABLE_FRAME_MAGIC.starts_with(&reader.raw[..reader.raw.len().min(4)]) =>
             {
@@ -69,36 +67,32 @@ impl<R: Read> BackupReader<R> {
         Ok(reader)
     }
 
-    /// What it is a backup of.
     pub fn header(&self) -> &pb::BackupHeader {
         &self.header
     }
 
-    /// What it holds; `None` before all blocks are read.
+    /// Returns the trailer with the backup's totals, or `None` until all blocks have been read.
     pub fn trailer(&self) -> Option<&pb::BackupTrailer> {
         self.trailer.as_ref()
     }
 
-    /// How many jobs were read, up to the end of the present block.
+    /// Returns the number of jobs up to and including the current block.
     pub fn jobs(&self) -> u64 {
         self.block.jobs
     }
 
-    /// How many bytes were read.
     pub fn bytes_read(&self) -> u64 {
         self.offset
     }
 
-    /// What was read last, as it came: all of these one behind the other are the backup.
+    /// Returns the raw bytes of the part that was read last. Concatenating these after every step reproduces the
+    /// backup.
     pub fn raw(&self) -> &[u8] {
         &self.raw
     }
 
-    /// Goes on to the next block; `false` behind the last one, once it is sure that the backup is whole.
-    ///
-    /// # Errors
-    ///
-    /// [`BadBackup`].
+    /// Reads and verifies the next block. Returns false after the last block, once the trailer has confirmed that the
+    /// backup is complete.
     pub fn next_block(&mut self) -> Result<bool, BackupError> {
         if self.trailer.is_some() {
             return Ok(false);
@@ -141,11 +135,7 @@ impl<R: Read> BackupReader<R> {
         }
     }
 
-    /// What the present block holds.
-    ///
-    /// # Errors
-    ///
-    /// [`BadBackup::Damaged`].
+    /// Decompresses and decodes the current block.
     pub fn records(&self) -> Result<Vec<pb::BackupRecord>, BackupError> {
         let damaged = |error: &dyn std::fmt::Display| {
             BackupError::damaged(format!("block {}", self.block.number), error)
@@ -159,7 +149,7 @@ impl<R: Read> BackupReader<R> {
         Ok(records.map_err(|error| damaged(&error))?.records)
     }
 
-    /// Where the reader is, for people.
+    /// Describes the part that is being read, for error messages.
     fn location(&self) -> String {
         if self.header.layout_version == 0 {
             return "the header".to_owned();
@@ -204,7 +194,8 @@ impl<R: Read> BackupReader<R> {
         }
     }
 
-    /// Adds so many bytes to `raw`. Room is taken for what has come, not for what was announced.
+    /// Appends `bytes` bytes of input to `raw`. The buffer grows as data arrives, so a wrong length cannot cause a
+    /// large allocation.
     fn read(&mut self, bytes: u64) -> Result<(), BackupError> {
         let read = (&mut self.input).take(bytes).read_to_end(&mut self.raw);
         let read = read.map_err(BackupError::Read)? as u64;
@@ -220,11 +211,8 @@ impl<R: Read> BackupReader<R> {
 }
 
 impl<R: Read + Seek> BackupReader<R> {
-    /// Makes block `number` the next one; it begins at byte `at`, which is what [`Self::bytes`] said before it.
-    ///
-    /// # Errors
-    ///
-    /// [`BadBackup::Read`].
+    /// Seeks so that block `number` is read next. `offset` is the value that [`Self::bytes_read`] had before that
+    /// block.
     pub fn seek_to_block(&mut self, number: u64, offset: u64) -> Result<(), BackupError> {
         self.input
             .seek(SeekFrom::Start(offset))
@@ -239,7 +227,7 @@ impl<R: Read + Seek> BackupReader<R> {
     }
 }
 
-/// The end of a backup, if it is the end of `tail`: for a look without reading all of it.
+/// Returns the trailer if `tail` ends with one. This checks a file for completeness without reading all of it.
 pub fn find_trailer(tail: &[u8]) -> Option<pb::BackupTrailer> {
     let starts = (0..tail.len()).filter(|start| tail[*start..].starts_with(&SKIPPABLE_FRAME_MAGIC));
     starts.rev().find_map(|start| {

@@ -1,3 +1,9 @@
+//! Restores a backup into an empty data directory, as the only node of a new cluster (ADR 0011).
+//!
+//! A node must never start with only some of the backup's jobs. The restore therefore creates the `restoring` marker
+//! first, then the state and the log, and writes `FORMAT` last. A directory with the marker but without `FORMAT` cannot
+//! be opened, and the next restore clears it.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
@@ -17,41 +23,42 @@ use crate::log::{LogEngine, SegmentLog, empty_log_ops};
 use crate::state::{CurrentFile, Generation, WriteWindow};
 use crate::{OpenError, Quarantine, StoreOptions, StoredIdentity, codec, permissions};
 
-/// What is made in a data folder here, and removed if it does not come to its end.
+/// The subdirectories that a failed or repeated restore removes.
 const CREATED_DIRS: [&str; 3] = ["log", "state", "snapshots"];
 
-/// The node that a restored cluster begins with.
+/// The first node of a restored cluster.
 #[derive(Clone, Debug)]
 pub struct NewNode {
-    /// Its stable name.
+    /// The node's stable name.
     pub name: String,
-    /// The peer address at which others reach it.
+    /// The node's peer address.
     pub address: String,
 }
 
-/// What a backup has become.
+/// The result of a successful restore.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreSummary {
-    /// The new cluster.
+    /// The ID of the new cluster.
     pub cluster: ClusterId,
-    /// Its only node.
+    /// The ID of the new cluster's only node.
     pub node: NodeId,
-    /// How many jobs it has.
+    /// The number of restored jobs.
     pub jobs: u64,
 }
 
-/// Why there is no new cluster. The folder is as it was before.
+/// A restore has failed, and has created no node.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The folder.
+    /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] OpenError),
-    /// The backup.
+    /// The backup cannot be read or stored.
     #[error(transparent)]
     Backup(#[from] BackupError),
 }
 
-/// Whether the data folder `dir` holds a node, whole or damaged.
+/// Whether the data directory `dir` contains a node, intact or damaged. The remains of an interrupted restore do not
+/// count.
 pub fn contains_node(dir: &Path) -> bool {
     let exists = |name: &&str| dir.join(name).exists();
     dir.join("FORMAT").exists()
@@ -59,15 +66,10 @@ pub fn contains_node(dir: &Path) -> bool {
         || (!dir.join(RESTORE_MARKER).exists() && CREATED_DIRS.iter().any(exists))
 }
 
-/// Makes the backup the first node of a new cluster, in the empty data folder `dir`. Nobody may have that
-/// open. `after` is called behind each block.
+/// Restores a backup into the empty data directory `dir`, as the first node of a new cluster. `on_block` is called
+/// whenever a block has been read.
 ///
-/// The folder counts for nothing before all of the backup is read, checked and on the disk, so that a
-/// process that ends half-way leaves no node without its jobs.
-///
-/// # Errors
-///
-/// [`RestoreError`].
+/// The directory becomes a valid node only after the whole backup has been verified and synced.
 pub fn restore<R: Read>(
     dir: &Path,
     reader: &mut BackupReader<R>,
@@ -98,13 +100,13 @@ pub fn restore<R: Read>(
         Err(_) => remove_restored_files(dir),
     };
     if let Err(error) = cleaned_up.and_then(|()| fs::remove_file(dir.join(RESTORE_MARKER))) {
-        // The next start, or the next restore, removes it.
+        // The next start or the next restore removes the leftovers.
         tracing::warn!(%error, "cannot remove the temporary files of the restore");
     }
     Ok(result?)
 }
 
-/// Removes what was unpacked before. What makes it count goes first.
+/// Removes what an earlier attempt wrote. `FORMAT` goes first, so that a crash cannot leave a valid but partial node.
 fn remove_restored_files(dir: &Path) -> io::Result<()> {
     for name in ["FORMAT", "FORMAT.new"] {
         match fs::remove_file(dir.join(name)) {
@@ -130,7 +132,7 @@ fn unpack<R: Read>(
     let position = header.position.map(Position::from);
     let position = position
         .ok_or_else(|| BackupError::damaged("the header", "the state has no log position"))?;
-    // 0 is nobody.
+    // 0 is not a valid node ID.
     let id = NodeId(rand::random_range(1..=u64::MAX));
     let cluster = ClusterId(rand::random_range(1..=u128::MAX));
     let member = Member {
@@ -180,11 +182,12 @@ fn source_cluster(header: &pb::BackupHeader) -> Option<ClusterId> {
     Some(ClusterId(u128::from_be_bytes(bytes))).filter(|cluster| *cluster != ClusterId::NONE)
 }
 
-/// A state that is written row by row.
+/// Writes the rows of a backup to a new RocksDB database, in windows of bounded size.
 struct StateImport {
     generation: Generation,
     window: WriteWindow,
     window_bytes: usize,
+    /// The backup's meta row, which [`Self::finish`] modifies.
     meta_row: MetaRow,
 }
 
@@ -241,7 +244,9 @@ impl StateImport {
         Ok(())
     }
 
-    /// All rows are there; `machine` is what they are. Durable when it returns.
+    /// Adapts the state to the new cluster and flushes it. `machine` must have been loaded from the same rows.
+    ///
+    /// This discards the message history, raises the feature level, skips job IDs and pauses retention.
     fn finish(&mut self, machine: &mut Machine, backup_time: Timestamp) -> io::Result<()> {
         self.write_window()?;
         for key in machine.discard_history() {
@@ -254,15 +259,16 @@ impl StateImport {
         }
         let old_meta = self.meta_row.clone();
         let mut new_meta = old_meta.clone();
-        // At an older level the first entry would count every delivery in the backup as timed out.
+        // At an older level, the first entry would count every delivery in the backup as timed out.
         new_meta.raise_level(FEATURE_LEVEL);
         new_meta.skip_ids(id_gap(machine));
-        // Retention ran until the backup was taken. The clamp covers a clock that differs from cluster time.
+        // Retention periods ran until the backup was taken. The wall clock may be ahead of cluster time, so the pause
+        // starts no later than just before the next timer.
         let next_timer = machine.next_due().map(|next_timer| next_timer.before_ms(1));
         new_meta.pause_retention(
             next_timer.map_or(backup_time, |next_timer| next_timer.min(backup_time)),
         );
-        // The digest is the sum of what each row adds to it.
+        // The digest is a sum over all rows, so the old meta row's share can be replaced by the new one's.
         let digest_of = |meta_row: MetaRow| {
             let machine =
                 Machine::load([Row::Meta(meta_row)]).map_err(|error| codec::invalid_data(error.0));

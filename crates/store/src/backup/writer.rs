@@ -1,3 +1,5 @@
+//! Encodes rows and bodies in the backup format.
+
 use std::io;
 
 use bytes::Bytes;
@@ -9,34 +11,30 @@ use zstd::bulk::Compressor;
 
 use super::{BLOCK_BYTES, MARKER_PREFIX, SKIPPABLE_FRAME_MAGIC};
 
-/// zstd's quickest ordinary level: the node has clients to serve.
+/// zstd's fastest regular level, because the node serves clients while it writes a backup.
 const COMPRESSION_LEVEL: i32 = 1;
 
-/// The field of [`pb::BackupRecords`].
+/// The protobuf field number of `records` in [`pb::BackupRecords`].
 const RECORDS_FIELD: u32 = 1;
 
-/// Writes a backup, piece by piece.
+/// Writes a backup as a sequence of chunks: the header, one chunk per block, and the trailer.
 pub(crate) struct BackupWriter<'a> {
     out: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     compressor: Compressor<'static>,
-    /// The open block.
+    /// The uncompressed records of the current block.
     block: Vec<u8>,
     trailer: pb::BackupTrailer,
     jobs: u64,
 }
 
 impl<'a> BackupWriter<'a> {
-    /// Begins with `head`; pieces go to `out`, a block each.
-    ///
-    /// # Errors
-    ///
-    /// What `out` said.
+    /// Starts a backup by passing its header to `out`.
     pub(crate) fn new(
         header: pb::BackupHeader,
         out: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<Self> {
         let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
-        // For those who read it with zstd alone.
+        // Plain zstd tools skip the markers, and verify only this checksum.
         compressor.include_checksum(true)?;
         out(encode_marker(Marker::Header(header)))?;
         Ok(Self {
@@ -48,11 +46,7 @@ impl<'a> BackupWriter<'a> {
         })
     }
 
-    /// Adds a row as it lies in the state; `job` is what it is, if it is one, and `body` that job's.
-    ///
-    /// # Errors
-    ///
-    /// What `out` said.
+    /// Adds an encoded row. For a job, `job` is the decoded row and `body` its body; otherwise `body` is empty.
     pub(crate) fn add(&mut self, row: Bytes, job: Option<&JobRow>, body: Bytes) -> io::Result<()> {
         let trailer = &mut self.trailer;
         trailer.rows += 1;
@@ -66,7 +60,7 @@ impl<'a> BackupWriter<'a> {
                 JobState::Buried { .. } => &mut trailer.buried,
             } += 1;
         }
-        // Messages one behind the other are one message with the fields of all.
+        // In protobuf, concatenating the elements of a repeated field yields a valid message.
         message::encode(
             RECORDS_FIELD,
             &pb::BackupRecord { row, body },
@@ -94,11 +88,7 @@ impl<'a> BackupWriter<'a> {
         (self.out)(chunk)
     }
 
-    /// Makes it whole.
-    ///
-    /// # Errors
-    ///
-    /// What `out` said.
+    /// Writes the last block and the trailer.
     pub(crate) fn finish(mut self) -> io::Result<()> {
         if !self.block.is_empty() {
             self.close_block()?;
@@ -106,14 +96,14 @@ impl<'a> BackupWriter<'a> {
         (self.out)(encode_marker(Marker::Trailer(self.trailer)))
     }
 
-    /// Says why the rest will never come, if anybody still listens.
+    /// Ends the backup with `reason` in place of the trailer.
     pub(crate) fn abort(self, reason: String) {
-        // The reader sees that the end is missing.
+        // If this fails too, the reader still notices that the trailer is missing.
         let _ = (self.out)(encode_marker(Marker::Aborted(reason)));
     }
 }
 
-/// A skippable frame.
+/// Encodes a marker as a skippable zstd frame.
 fn encode_marker(mark: Marker) -> Vec<u8> {
     let message = pb::BackupMarker { marker: Some(mark) }.encode_to_vec();
     let bytes = (MARKER_PREFIX.len() + 4 + message.len()) as u32;

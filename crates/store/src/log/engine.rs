@@ -1,72 +1,47 @@
+//! The interface between the Raft log and its storage format.
+
 use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-/// Where the log's bytes lie.
+/// Durable storage for *frames*, which are encoded entries, and for small named values. It knows nothing about Raft.
 ///
-/// An engine stores and returns frames; it knows nothing of Raft. Frames have consecutive indexes:
-/// what is written goes behind the last one, what is removed goes from either end.
+/// Frames have consecutive indexes. They are added only at the end, and removed only from either end.
 pub trait LogEngine: Send + Sync + 'static {
-    /// Carries out all steps in order, as one: after a crash all of them have happened or none.
-    /// They are on the disk when this returns.
+    /// Performs `ops` in order and atomically: after a crash, either all or none have taken effect. They are synced
+    /// when this returns.
     ///
     /// # Errors
     ///
-    /// Anything the disk said, or a step that would leave a hole. The caller does not try again, and
-    /// nothing is written any more.
+    /// An I/O error, or an operation that would leave a gap or overwrite a frame. The caller must not retry.
     fn write(&self, ops: &[LogOp<'_>]) -> io::Result<()>;
 
-    /// The frames of `range` in order, from its first index that is there, without holes; ends
-    /// early once they are `bytes_max` bytes, but not before the first.
+    /// Returns the stored frames in `range` with their indexes, in order and without gaps. It stops once their size has
+    /// reached `bytes_max`, but returns at least one frame if any is in the range.
     ///
     /// # Errors
     ///
-    /// Anything the disk said, among it a block whose checksum is wrong.
+    /// `InvalidData` if a sector is damaged.
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>>;
 
-    /// Everything that was written by [`Step::Name`] under `name`.
-    ///
-    /// # Errors
-    ///
-    /// Anything the disk said.
+    /// Returns the latest value that [`LogOp::SetValue`] stored under `name`.
     fn named_value(&self, name: &str) -> io::Result<Option<Bytes>>;
 
-    /// Gives room that is held for later back to the file system, for a disk that is short of it.
-    ///
-    /// # Errors
-    ///
-    /// Anything the disk said.
+    /// Returns preallocated space to the file system. This is for a disk that is low on space.
     fn reclaim(&self) -> io::Result<()>;
 
-    /// `Err` if something failed behind the engine's back (the making of a file).
-    ///
-    /// # Errors
-    ///
-    /// What failed.
+    /// Returns an error if background work, such as creating a spare segment, has failed.
     fn check_health(&self) -> io::Result<()>;
 }
 
-/// One step of a write.
+/// One operation of an atomic write to the log.
 #[derive(Clone, Debug)]
 pub enum LogOp<'a> {
-    /// Stores a frame.
-    Put {
-        /// Under which index.
-        index: u64,
-        /// What.
-        frame: &'a [u8],
-    },
-    /// Removes frames.
-    Remove {
-        /// Which indexes.
-        range: Range<u64>,
-    },
-    /// Stores a small value under a name, replacing what was there.
-    SetValue {
-        /// Which name.
-        name: &'static str,
-        /// What.
-        value: Vec<u8>,
-    },
+    /// Appends a frame.
+    Put { index: u64, frame: &'a [u8] },
+    /// Removes the frames in `range`, which must not lie strictly inside the log.
+    Remove { range: Range<u64> },
+    /// Stores a small value under a name, replacing the previous value.
+    SetValue { name: &'static str, value: Vec<u8> },
 }

@@ -1,4 +1,4 @@
-//! What is written to a log at once, by whoever makes one or changes whose it is.
+//! The log operations with which a restore and a recovery create a new cluster, without running Raft.
 
 use bytes::Bytes;
 use trellis_consensus::Position;
@@ -8,8 +8,8 @@ use trellis_types::NodeId;
 use super::{LogOp, names};
 use crate::codec;
 
-/// An empty log that begins behind `position`: all before it lies in the state, and `node` has voted in
-/// no later term.
+/// Returns the operations that initialize an empty log after `position`, for a state that includes everything up to
+/// there. `node` votes for itself in that position's term.
 pub(crate) fn empty_log_ops(position: Position, node: NodeId) -> [LogOp<'static>; 3] {
     let encoded = codec::encode_position(position);
     [
@@ -25,7 +25,8 @@ pub(crate) fn empty_log_ops(position: Position, node: NodeId) -> [LogOp<'static>
     ]
 }
 
-/// Appends `frames`, of which the last is at `last`, and commits them. They make the leader of `last` the only voter.
+/// Returns the operations that append `frames` and mark them as committed. `last` is the position of the last frame,
+/// and its leader votes for itself in that term.
 pub(crate) fn forced_commit_ops(last: Position, frames: &[Bytes]) -> Vec<LogOp<'_>> {
     let first = last.index + 1 - frames.len() as u64;
     let puts = (first..).zip(frames);
@@ -38,7 +39,7 @@ pub(crate) fn forced_commit_ops(last: Position, frames: &[Bytes]) -> Vec<LogOp<'
     ops
 }
 
-/// `node` has stood for election in `term`, and nobody has voted for it.
+/// Returns the operation that stores `node`'s vote for itself in `term`, as a candidate that has not won yet.
 fn self_vote_op(term: u64, node: NodeId) -> LogOp<'static> {
     let vote = RaftVote {
         leader_id: LeaderId {

@@ -1,21 +1,22 @@
+//! Keeps the log's watchdog from blaming the disk for a pause of the whole process.
+
 use std::time::{Duration, Instant};
 
-/// A look that comes so much too late tells that the process stood still.
+/// A check that runs this much later than scheduled means that the process was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// How long a write that has not come back counts as outstanding, to one who looks every now and
-/// then. While the process stood still (stopped, its machine paused) nothing could come back, so
-/// that time says nothing of the disk.
+/// Detects pauses from the gaps between periodic checks. While the process is stopped or its virtual machine is
+/// suspended, no write can complete, so that time says nothing about the disk.
 #[derive(Debug)]
 pub(super) struct PauseDetector {
     interval: Duration,
     last_check: Instant,
-    /// Since when the looks came in time.
+    /// When the latest pause was noticed, or when the detector was created.
     running_since: Instant,
 }
 
 impl PauseDetector {
-    /// From `now` on there is to be a look every `pause`.
+    /// The caller must call [`Self::exclude_pauses`] every `interval` from `now` on.
     pub(super) fn new(interval: Duration, now: Instant) -> Self {
         Self {
             interval,
@@ -24,8 +25,7 @@ impl PauseDetector {
         }
     }
 
-    /// Looks: what counts of the time that a write is outstanding. A look that comes too late
-    /// begins anew.
+    /// Records a check, and returns `outstanding` limited to the time since the latest pause.
     pub(super) fn exclude_pauses(&mut self, outstanding: Duration, now: Instant) -> Duration {
         if now.saturating_duration_since(self.last_check) > self.interval + PAUSE_THRESHOLD {
             self.running_since = now;
@@ -50,9 +50,9 @@ mod tests {
         };
         assert_eq!(counted(0, 1), 0);
         assert_eq!(counted(1, 2), 1);
-        // Stopped for 13 s with a write on its way.
+        // The process was stopped for 13 s during a write.
         assert_eq!(counted(14, 15), 0);
-        // A disk that hangs from then on is found out as ever.
+        // If the disk hangs after the pause, that time is counted normally.
         for second in 1..=10 {
             assert_eq!(counted(14 + second, 15 + second), second);
         }

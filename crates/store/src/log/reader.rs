@@ -1,3 +1,8 @@
+//! Reads log entries from the in-memory tail or, if they are older, from disk.
+//!
+//! A disk read holds no lock, so the log may be truncated or purged meanwhile. The reader detects this with a counter
+//! and starts over.
+
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
@@ -13,23 +18,23 @@ use super::writer::LogContext;
 use super::{Entry, Vote};
 use crate::codec;
 
-/// Reads the log for replication and apply: from memory, and for those who lag from disk.
+/// Reads the log for replication and `apply`.
 #[derive(Clone)]
 pub struct LogReader {
     pub(super) context: Arc<LogContext>,
 }
 
-/// What memory can say about a range, and what is left for the disk.
+/// The part of a requested range that is in memory, and the part that must be read from disk.
 struct TailLookup {
-    /// Lies before `entries`.
+    /// The indexes to read from disk. They precede `entries`.
     disk_range: Range<u64>,
     entries: Vec<Entry>,
-    /// [`View::cuts`](super::view::View) at that moment.
+    /// The view's count of truncations and purges at the time of the lookup.
     removal_count: u64,
 }
 
 impl LogReader {
-    /// The entries of `range` that the log contains; at most `bytes_max` bytes, but one at least.
+    /// Returns the log's entries in `range`, up to about `bytes_max` bytes. The limit never excludes the first entry.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         loop {
             let lookup = self.look_up_in_tail(&range, bytes_max);
@@ -39,7 +44,7 @@ impl LogReader {
             let disk_range = lookup.disk_range.clone();
             let (mut entries, complete) = self.read_disk(disk_range.clone(), bytes_max).await?;
             if self.context.view.read().removal_count != lookup.removal_count {
-                // Truncated or purged meanwhile; what came from disk may be of two times.
+                // The log was truncated or purged during the read, so the result may mix old and new entries.
                 continue;
             }
             let first_index = entries.first().map(codec::index);
@@ -70,7 +75,7 @@ impl LogReader {
             (0..0, view.tail.read(start, end, bytes_max))
         } else {
             let disk_range = start..end.min(tail_start);
-            // What lies in memory behind it is wanted only if nothing bounds the answer.
+            // A bounded read returns only the part from disk. The caller requests the rest with its next read.
             let entries = match bytes_max {
                 usize::MAX => view.tail.read(tail_start, end, bytes_max),
                 _ => Vec::new(),
@@ -84,7 +89,8 @@ impl LogReader {
         }
     }
 
-    /// What is on disk of `range`, and whether the bytes sufficed for all of it.
+    /// Reads `range` from disk. The flag is true if the read ended below `bytes_max`, so that the result should cover
+    /// the whole range.
     async fn read_disk(
         &self,
         range: Range<u64>,
@@ -118,8 +124,7 @@ impl LogReader {
         }
     }
 
-    /// A log that can't be read back is as bad as one that can't be written: it must neither be
-    /// replicated with a hole nor be applied.
+    /// Stops the store and quarantines the node. A log with missing entries must be neither replicated nor applied.
     fn stop_on_damage(&self, detail: impl std::fmt::Display) -> io::Error {
         self.context
             .failure
@@ -156,9 +161,9 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        // If `start` was purged meanwhile this begins behind it, and openraft sends it all the same.
-        // Who gets it refuses the gap (`consensus`, `front.rs`), which ends the stream; the next one
-        // begins with a snapshot. Of nothing openraft would make a heartbeat, again and again.
+        // If `start` was purged meanwhile, the result begins at a later index, and openraft sends it anyway. The
+        // follower's `RaftInbound` rejects the gap, which ends the stream, and the next stream starts with a snapshot.
+        // An empty result would instead make openraft send heartbeats indefinitely.
         self.read(start..end, self.context.options.read_bytes).await
     }
 
@@ -166,7 +171,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         Ok(self.context.view.read().vote)
     }
 
-    /// Apply reads here: chunk by chunk, so that a long backlog is never in memory at once.
+    /// Streams entries to `apply` in chunks, so that a long backlog is never in memory all at once.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

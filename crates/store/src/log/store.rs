@@ -1,3 +1,5 @@
+//! Implements openraft's log storage on top of the writer thread, and runs a watchdog for writes that hang.
+
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -26,21 +28,21 @@ use crate::metrics::LogMetrics;
 use crate::options::LogOptions;
 use crate::watermarks::Watermarks;
 
-/// The raft log of this node. Clones are the same log.
+/// This node's Raft log. Clones share the same log.
 ///
-/// Appends and votes go to one writer thread through one queue; whoever waits for an entry is told
-/// when it is on disk, in order. When the last clone is dropped, what is queued is still written.
+/// Appends, votes, truncations and purges pass through one queue to one writer thread, and complete in order. Dropping
+/// the last clone blocks until the queue has been written.
 #[derive(Clone)]
 pub struct LogStore {
     context: Arc<LogContext>,
     _threads: Arc<LogThreads>,
 }
 
-/// Ends the threads when the last clone of the store is gone.
+/// Stops the writer and the watchdog when the last clone of the store is dropped.
 struct LogThreads {
     context: Arc<LogContext>,
     writer: Mutex<Option<JoinHandle<()>>>,
-    /// Dropped to end the watchdog.
+    /// Dropping the sender stops the watchdog.
     watchdog: Mutex<Option<(Sender<()>, JoinHandle<()>)>>,
 }
 
@@ -48,7 +50,7 @@ impl Drop for LogThreads {
     fn drop(&mut self) {
         self.context.close();
         if let Some(writer) = self.writer.lock().take() {
-            // A panic there was reported by the panic itself.
+            // If the thread panicked, the panic hook has already reported it.
             let _ = writer.join();
         }
         if let Some((stop_sender, watchdog)) = self.watchdog.lock().take() {
@@ -59,11 +61,11 @@ impl Drop for LogThreads {
 }
 
 impl LogStore {
-    /// Reads the log back and starts the writer.
+    /// Recovers the log, and starts the writer and the watchdog.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if the log is damaged; else what the disk said.
+    /// `InvalidData` if the log is damaged.
     pub(crate) fn open(
         engine: Arc<dyn LogEngine>,
         options: LogOptions,
@@ -88,7 +90,7 @@ impl LogStore {
         let watchdog = std::thread::Builder::new()
             .name("log-watchdog".into())
             .spawn(move || {
-                // It looks often enough to be late by a tenth at most.
+                // With this interval, the watchdog notices a timeout at most 10% late.
                 let interval = watchdog_context.options.write_timeout / 10;
                 let mut pause_detector = PauseDetector::new(interval, Instant::now());
                 while stop_receiver.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
@@ -105,28 +107,29 @@ impl LogStore {
         })
     }
 
-    /// For how long no write has come onto the disk although one waits for it; `None` while nothing
-    /// waits. A leader hands over at 2 s; the store itself takes 10 s for a failure (design 10.7).
+    /// Returns how long the current write has been running or waiting to start, or `None` if the writer is idle. A
+    /// leader transfers leadership after 2 s, and the store stops after 10 s (design 10.7).
     pub fn stalled_for(&self) -> Option<Duration> {
         self.context.stalled_for()
     }
 
-    /// The newest index on this node's disk.
+    /// Returns the last index that is synced to this node's disk.
     pub fn synced_index(&self) -> Option<u64> {
         self.context.watermarks.synced_index()
     }
 
-    /// The last entry's index, on disk or not; the purge point if there is no entry.
+    /// Returns the index of the last entry, synced or not, or the purge point if the log is empty.
     pub fn last_index(&self) -> Option<u64> {
         self.context.view.read().last.as_ref().map(|id| id.index)
     }
 
-    /// The last index that was purged.
+    /// Returns the index of the last entry that was purged.
     pub fn purged_index(&self) -> Option<u64> {
         self.context.view.read().purged.as_ref().map(|id| id.index)
     }
 
-    /// The term of the last vote on disk, 0 without one: the highest that this node acknowledged.
+    /// Returns the term of the latest synced vote, or 0 if there is none. This is the highest term that the node has
+    /// acknowledged.
     pub fn vote_term(&self) -> u64 {
         self.context
             .view
@@ -136,24 +139,20 @@ impl LogStore {
             .map_or(0, |vote| vote.leader_id.term)
     }
 
-    /// Bytes of entries behind `index` (of all held, for `None`), about 1 MiB exact. What a
-    /// restart from there would replay; what grew since a snapshot at `index`.
+    /// Returns the size of the entries after `index`, or of all entries for `None`, to within about 1 MiB. This is how
+    /// much the log has grown since a snapshot at `index`.
     pub fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.context.watermarks.bytes_after(index)
     }
 
-    /// The greatest index that may be purged so that `bytes` of log are left for followers that
-    /// come back; `None` if there is not more log than that.
+    /// Returns an index up to which the log can be purged while keeping at least `bytes` of it for lagging followers.
+    /// Returns `None` if the log is too short for that.
     pub fn index_keeping(&self, bytes: u64) -> Option<u64> {
         self.context.watermarks.index_keeping(bytes)
     }
 
-    /// Gives the room of purged entries back to the file system, rather than to hold it for those
-    /// that come: for a node below its mark. Blocks until it is done.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said; it is about to stop the node.
+    /// Deletes the segments that purges have freed, except for one spare. This is for a node that is low on disk space.
+    /// It blocks, and a failure stops the store.
     pub fn compact(&self) -> io::Result<()> {
         self.context.failure.check()?;
         self.context.engine.reclaim().map_err(|error| {
@@ -162,18 +161,17 @@ impl LogStore {
         })
     }
 
-    /// What the log tells the operator.
     pub fn metrics(&self) -> &LogMetrics {
         &self.context.metrics
     }
 
-    /// Whether the log never held anything.
+    /// Whether the log has neither entries nor a purge point.
     pub(crate) fn is_pristine(&self) -> bool {
         self.context.view.read().is_pristine()
     }
 
-    /// Refuses what would leave a hole or go back in time. A store that tolerates it hides a lost
-    /// entry until it is needed (design 10.8), so this is fail-stop.
+    /// Stops the store if `entries` would leave a gap or their log IDs do not increase. Tolerating that would hide a
+    /// lost entry until it is needed (design 10.8).
     fn check_contiguous(&self, entries: &[Entry]) -> io::Result<()> {
         let (mut last, is_pristine) = {
             let view = self.context.view.read();
@@ -197,6 +195,7 @@ impl LogStore {
     }
 }
 
+/// Stops the store if a write has exceeded its timeout, or the engine's background work has failed.
 fn check_for_stall(context: &LogContext, pause_detector: &mut PauseDetector) {
     if context.failure.has_failed() {
         return;
@@ -243,6 +242,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        // The writer stores this with a later write, so it needs no sync of its own.
         self.context.view.write().committed = committed;
         self.context.failure.check()
     }
@@ -264,7 +264,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mut entries: Vec<Entry> = entries.into_iter().collect();
         self.check_contiguous(&entries)?;
         self.context.wait_for_space().await?;
-        // Encoded here, once: disk, replication and apply share the bytes.
+        // Each entry is encoded only once. The disk write, replication and `apply` share the bytes.
         let sizes: Vec<usize> = entries.iter_mut().map(|entry| entry.seal().len()).collect();
         if let Some(last) = entries.last() {
             let mut view = self.context.view.write();
@@ -352,7 +352,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             start
         };
         self.context.watermarks.on_purge(up_to.index);
-        // Nobody waits for it: a purge that a crash undoes is done again.
+        // The purge is not awaited. If a crash loses it, a later purge removes the same entries.
         self.context.submit(0, WriteRequest::Purge { start, up_to })
     }
 }

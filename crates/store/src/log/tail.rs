@@ -1,11 +1,14 @@
+//! The in-memory cache of the newest log entries.
+
 use std::collections::VecDeque;
 
-/// The newest entries, in memory: what replication and apply read.
+/// The newest entries, with consecutive indexes. Replication and `apply` normally read only these.
 ///
-/// Generic in the entry so that its rules can be tried without Raft. Holds consecutive indexes.
+/// The entry type is generic so that tests need no Raft entries.
 pub(crate) struct Tail<E> {
-    /// Index of the first one held; where the next one goes when none is held.
+    /// The index of the first entry, or of the next one to be pushed if the tail is empty.
     first: u64,
+    /// Each entry with its encoded size.
     entries: VecDeque<(E, usize)>,
     bytes: usize,
 }
@@ -19,7 +22,7 @@ impl<E: Clone> Tail<E> {
         }
     }
 
-    /// Index of the first entry held, and the end.
+    /// Returns the index of the first entry, or of the next one to be pushed if the tail is empty.
     pub(crate) fn first(&self) -> u64 {
         self.first
     }
@@ -33,8 +36,8 @@ impl<E: Clone> Tail<E> {
         self.entries.push_back((entry, bytes));
     }
 
-    /// Entries from `start` on while they are below `end` and together not above `bytes_max`, but
-    /// the first one in any case.
+    /// Returns the entries in `start..end` that fit in `bytes_max`, but at least the first. `start` must not precede
+    /// the tail.
     pub(crate) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<E> {
         let skip = usize::try_from(start.saturating_sub(self.first)).unwrap_or(usize::MAX);
         let count = usize::try_from(end.saturating_sub(start)).unwrap_or(usize::MAX);
@@ -52,15 +55,15 @@ impl<E: Clone> Tail<E> {
             .collect()
     }
 
-    /// Drops the oldest entries while there are more than `bytes_max` bytes; never one that is not
-    /// below `flushed`, because the disk could not answer for it.
+    /// Drops the oldest entries until at most `bytes_max` bytes remain. Entries from `synced_end` on are kept, because
+    /// they cannot be read from disk yet.
     pub(crate) fn evict(&mut self, bytes_max: usize, synced_end: u64) {
         while self.bytes > bytes_max && self.first < synced_end {
             self.drop_first();
         }
     }
 
-    /// Forgets everything up to and including `index`.
+    /// Drops all entries up to and including `index`.
     pub(crate) fn purge(&mut self, index: u64) {
         while self.first <= index && !self.entries.is_empty() {
             self.drop_first();
@@ -68,7 +71,7 @@ impl<E: Clone> Tail<E> {
         self.first = self.first.max(index.saturating_add(1));
     }
 
-    /// Forgets everything from `index` on.
+    /// Drops all entries from `index` on.
     pub(crate) fn truncate(&mut self, index: u64) {
         let keep = usize::try_from(index.saturating_sub(self.first)).unwrap_or(usize::MAX);
         while self.entries.len() > keep {
@@ -79,7 +82,7 @@ impl<E: Clone> Tail<E> {
         self.first = self.first.min(index);
     }
 
-    /// Where the first entry goes, if none is held.
+    /// Sets the index of the next entry, if the tail is empty.
     pub(crate) fn reset_if_empty(&mut self, first: u64) {
         if self.entries.is_empty() {
             self.first = first;

@@ -1,36 +1,37 @@
+//! The in-memory state of the log.
+
 use super::tail::Tail;
 use super::{Entry, LogId, Vote};
 
-/// The log as its readers see it: what was appended, whether it is on disk or not.
+/// The log as Raft sees it, including appends, truncations and purges that are not synced yet.
 pub(super) struct LogView {
-    /// Index of the first entry; where it goes, if there is none.
+    /// The index of the first entry, or of the next one if the log is empty.
     pub(super) first: u64,
     pub(super) purged: Option<LogId>,
-    /// The last entry, or the purge point if there is none behind it.
+    /// The last entry, or the purge point if the log is empty.
     pub(super) last: Option<LogId>,
-    /// What Raft last called committed, on disk or not.
+    /// The latest commit position that Raft has reported. It may not be stored yet.
     pub(super) committed: Option<LogId>,
-    /// The last vote that is on disk.
+    /// The latest vote that is synced.
     pub(super) vote: Option<Vote>,
     pub(super) tail: Tail<Entry>,
-    /// Counts truncations and purges, so that a read that went to disk can tell that the ground
-    /// moved under it.
+    /// Counts truncations and purges, so that a reader can detect one that happened during its disk read.
     pub(super) removal_count: u64,
 }
 
 impl LogView {
-    /// Where the next entry goes.
+    /// Returns the index of the next entry to be appended.
     pub(super) fn end(&self) -> u64 {
         index_after(&self.last)
     }
 
-    /// No entry and never any purged.
+    /// Whether the log has neither entries nor a purge point.
     pub(super) fn is_pristine(&self) -> bool {
         self.last.is_none()
     }
 }
 
-/// The index behind `id`.
+/// Returns the index that follows `id`, or 0 for `None`.
 pub(super) fn index_after(id: &Option<LogId>) -> u64 {
     id.as_ref().map_or(0, |id| id.index + 1)
 }

@@ -1,3 +1,10 @@
+//! The log's writer thread and its queue.
+//!
+//! The writer takes the requests that were queued during the previous sync, up to `batch_bytes`, and performs them as
+//! one atomic write (group commit). It adds the latest commit position to that write, so that position needs no sync of
+//! its own. It then advances the synced watermark and completes the requests in order. After a failed write, it fails
+//! all queued requests and exits.
+
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -19,7 +26,7 @@ use crate::metrics::LogMetrics;
 use crate::options::LogOptions;
 use crate::watermarks::Watermarks;
 
-/// What the store, its readers and its writer thread share.
+/// The state that the log store, its readers and its threads share.
 pub(super) struct LogContext {
     pub(super) options: LogOptions,
     pub(super) engine: Arc<dyn LogEngine>,
@@ -28,20 +35,22 @@ pub(super) struct LogContext {
     pub(super) metrics: LogMetrics,
     pub(super) view: RwLock<LogView>,
     queue: Mutex<WriteQueue>,
+    /// Wakes the writer when a request is queued or the queue is closed.
     work_available: Condvar,
+    /// Wakes appends that wait for the queue to shrink.
     space_available: Notify,
 }
 
-/// What waits for the writer, in order: votes, appends, truncations and purges share it.
+/// The requests that wait for the writer, in order of submission.
 #[derive(Default)]
 struct WriteQueue {
     requests: VecDeque<QueuedRequest>,
     bytes: usize,
-    /// Since when a write is under way, if there is one.
+    /// When the writer took the batch that it is currently writing.
     write_started_at: Option<Instant>,
-    /// No more work comes; what is there is still written.
+    /// No new requests are accepted, but the queued ones are still written.
     closed: bool,
-    /// The writer is gone: nothing would ever be written.
+    /// The writer has exited, so a new request would never be written.
     writer_stopped: bool,
 }
 
@@ -51,7 +60,7 @@ struct QueuedRequest {
     kind: WriteRequest,
 }
 
-/// One thing to write, and whom to tell when it is on disk.
+/// A change to the log. `done` receives the result once the change is synced or has failed.
 pub(super) enum WriteRequest {
     Append {
         entries: Vec<Entry>,
@@ -61,13 +70,13 @@ pub(super) enum WriteRequest {
         vote: Vote,
         done: oneshot::Sender<io::Result<()>>,
     },
-    /// Removes what is behind `after` and below `end`.
+    /// Removes the entries that follow `after`, up to but excluding index `end`.
     Truncate {
         after: Option<LogId>,
         end: u64,
         done: oneshot::Sender<io::Result<()>>,
     },
-    /// Removes what is from `start` up to `upto`.
+    /// Removes the entries from `start` up to and including `up_to`, and stores the new purge point.
     Purge { start: u64, up_to: LogId },
 }
 
@@ -92,7 +101,7 @@ impl LogContext {
         }
     }
 
-    /// Queues one thing; it is written with everything else that waits then.
+    /// Queues a request whose entries have a size of `bytes`. This does not wait for space in the queue.
     pub(super) fn submit(&self, bytes: usize, request: WriteRequest) -> io::Result<()> {
         self.failure.check()?;
         let mut queue = self.queue.lock();
@@ -109,7 +118,7 @@ impl LogContext {
         Ok(())
     }
 
-    /// Waits until the queue has room. One item of any size is let in when it is empty.
+    /// Waits until the queue is below its size limit. The next append may then have any size.
     pub(super) async fn wait_for_space(&self) -> io::Result<()> {
         loop {
             let freed = self.space_available.notified();
@@ -121,8 +130,8 @@ impl LogContext {
         }
     }
 
-    /// For how long nothing has come onto the disk although something waits for it. A long queue
-    /// before a disk that moves is no hang.
+    /// Returns how long the current write has been running or, if there is none, how long the oldest request has been
+    /// queued. A long queue in front of a disk that makes progress is not a stall.
     pub(super) fn stalled_for(&self) -> Option<Duration> {
         let queue = self.queue.lock();
         let since = queue
@@ -131,19 +140,20 @@ impl LogContext {
         Some(since.elapsed())
     }
 
-    /// Something failed: those who wait for room should not go on.
+    /// Wakes the appends that wait for space and the threads that wait for a sync, so that they notice a failure.
     pub(super) fn wake(&self) {
         self.space_available.notify_waiters();
         self.watermarks.wake();
     }
 
-    /// What waits is still written; then the writer ends.
+    /// Makes the writer exit after it has written the queued requests.
     pub(super) fn close(&self) {
         self.queue.lock().closed = true;
         self.work_available.notify_all();
     }
 
-    /// Takes what waits, as much as goes with one sync. `None` when there will be nothing more.
+    /// Blocks until requests are queued, and removes as many as fit in one write. Returns `None` once the queue is
+    /// closed and empty.
     fn next_batch(&self) -> Option<VecDeque<QueuedRequest>> {
         let mut queue = self.queue.lock();
         queue.write_started_at = None;
@@ -171,7 +181,7 @@ impl LogContext {
         Some(batch)
     }
 
-    /// Nothing will be written any more: says so to everybody who waits.
+    /// Fails `requests` and everything that is still queued, and rejects future requests.
     fn fail_all(&self, requests: VecDeque<QueuedRequest>, reason: &str) {
         let queued = {
             let mut queue = self.queue.lock();
@@ -183,7 +193,7 @@ impl LogContext {
             let error = io::Error::other(reason.to_owned());
             match request.kind {
                 WriteRequest::Append { done, .. } => done.io_completed(Err(error)),
-                // Who does not listen any more does not need to know.
+                // The caller may have stopped waiting.
                 WriteRequest::Vote { done, .. } | WriteRequest::Truncate { done, .. } => {
                     let _ = done.send(Err(error));
                 }
@@ -193,13 +203,12 @@ impl LogContext {
     }
 }
 
-/// The only one who writes. Everything that was queued while the previous sync ran goes with the
-/// next one.
+/// The state of the writer thread.
 pub(super) struct LogWriter {
     context: Arc<LogContext>,
-    /// The last entry on disk.
+    /// The last entry that is synced, or the purge point if the log on disk is empty.
     last_synced: Option<LogId>,
-    /// What the disk says is committed.
+    /// The commit position that is stored on disk.
     committed: Option<LogId>,
 }
 
@@ -240,7 +249,7 @@ impl LogWriter {
         }
     }
 
-    /// One write with one sync for all of `ops`.
+    /// Performs all `requests` as one atomic write with one sync.
     fn write(&mut self, requests: &VecDeque<QueuedRequest>) -> io::Result<()> {
         let frames: Vec<(u64, Bytes)> = requests
             .iter()
@@ -323,11 +332,11 @@ impl LogWriter {
         Ok(())
     }
 
-    /// What may be stored as committed together with a log that ends with `last`: a node that
-    /// starts with a `committed` beyond its log can't start at all.
+    /// Returns the commit position to store with a log that ends at `last`. It is limited to `last`, because openraft
+    /// cannot start from a commit position beyond its log.
     ///
-    /// A truncation returns only when it is on disk and nothing is committed that is truncated
-    /// later, so below `committed` the log on disk is the committed one.
+    /// That entry really is committed: a truncation returns only after it is synced, and committed entries are never
+    /// truncated, so up to the commit position the log on disk is the committed log.
     fn storable_committed(&self, last: &Option<LogId>) -> Option<LogId> {
         let committed = self.context.view.read().committed?;
         let last = (*last)?;
@@ -338,7 +347,7 @@ impl LogWriter {
         })
     }
 
-    /// Tells everybody in order that what they asked for is on disk.
+    /// Publishes the new synced index and vote, and then completes `requests` in order.
     fn acknowledge(&self, requests: VecDeque<QueuedRequest>) {
         let context = self.context.clone();
         let end = index_after(&self.last_synced);
@@ -363,7 +372,7 @@ impl LogWriter {
         for request in requests {
             match request.kind {
                 WriteRequest::Append { done, .. } => done.io_completed(Ok(())),
-                // Who does not listen any more does not need to know.
+                // The caller may have stopped waiting.
                 WriteRequest::Vote { done, .. } | WriteRequest::Truncate { done, .. } => {
                     let _ = done.send(Ok(()));
                 }
@@ -377,7 +386,6 @@ impl LogWriter {
     }
 }
 
-/// Gauges are signed.
 fn as_gauge(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }

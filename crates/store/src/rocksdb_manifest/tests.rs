@@ -1,3 +1,5 @@
+//! Tests the MANIFEST check with synthetic files and with files that RocksDB wrote.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -9,7 +11,7 @@ fn damaged_at(content: &[u8]) -> Option<usize> {
     }
 }
 
-/// As RocksDB writes it: whole records, cut at blocks.
+/// Encodes `payloads` as RocksDB does, splitting them into fragments at block boundaries.
 fn encode_manifest(payloads: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for payload in payloads {
@@ -48,7 +50,7 @@ fn payloads() -> impl Strategy<Value = Vec<Vec<u8>>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Fault 32: wherever a crash cuts it off, what is before counts.
+    /// Fault 32: a crash can truncate the file anywhere, and the records before that point remain valid.
     #[test]
     fn a_manifest_truncated_anywhere_is_not_damaged(payloads in payloads(), cut: prop::sample::Index) {
         let mut content = encode_manifest(&payloads);
@@ -58,7 +60,7 @@ proptest! {
         prop_assert_eq!(damaged_at(&content), None, "trailing zeros are preallocated space");
     }
 
-    /// Fault 33: with any bit of the header of any record flipped.
+    /// Fault 33, for any bit in the header of any record.
     #[test]
     fn a_flipped_header_bit_is_not_mistaken_for_truncation(
         payloads in payloads(), record_index: prop::sample::Index, bit in 0..8 * HEADER_BYTES,
@@ -73,7 +75,7 @@ proptest! {
         let mut flipped = intact;
         flipped[offset + bit / 8] ^= 1 << (bit % 8);
         let found = damaged_at(&flipped);
-        // The checksum of the last record: RocksDB refuses that by itself.
+        // A wrong checksum in the last record is left to RocksDB, which rejects it.
         if !(is_last && bit < 32) {
             prop_assert_eq!(found, Some(offset));
         }
@@ -83,7 +85,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// Fault 31: of the last batch the disk wrote any of the pages.
+    /// Fault 31: the disk wrote an arbitrary subset of the pages of the last batch.
     #[test]
     fn a_torn_batch_is_damage_only_if_another_batch_follows(
         before in payloads(), len in 3_000_usize..120_000, byte in 1_u8..,
@@ -102,15 +104,15 @@ proptest! {
         match classify_end(&torn) {
             ManifestEnd::TornBatch(offset) => {
                 prop_assert!(offset >= start && torn != intact);
-                // What is left ends as a crash leaves it.
+                // After the repair, the file looks as if a crash had truncated it.
                 prop_assert_eq!(classify_end(&torn[..offset]), ManifestEnd::Normal);
             }
-            // Nothing was lost, or all, or so few bytes that RocksDB takes it for a cut-off end.
+            // Either nothing was lost, or everything, or so little that RocksDB treats the file as truncated.
             ManifestEnd::Normal => {}
             ManifestEnd::Damaged(offset) => prop_assert!(false, "at {}, the batch begins at {}", offset, start),
         }
 
-        // Whatever follows was written after a sync: then it is damage.
+        // A later batch proves that this one was synced, so the same holes are now damage.
         if torn != intact {
             let torn_len = torn.len();
             records.push(vec![7; 100]);
@@ -122,8 +124,8 @@ proptest! {
     }
 }
 
-/// Faults 31, 32, with the real thing: whatever a power cut leaves of the last change of a
-/// manifest, the instance opens with all that was before.
+/// Faults 31 and 32 with a real database: however much of the last edit a power failure leaves, the earlier data
+/// survives.
 #[test]
 fn rocksdb_opens_after_the_last_edit_is_truncated_anywhere() {
     let original = tempfile::tempdir().unwrap();
@@ -177,7 +179,7 @@ fn open_families(dir: &Path) -> rocksdb::DB {
     rocksdb::DB::open_cf_descriptors(&options, dir, families).unwrap()
 }
 
-/// The same in all families, as one flush.
+/// Writes `value` to all column families, and flushes them atomically.
 fn flush_all(db: &rocksdb::DB, value: usize) {
     let mut no_wal = rocksdb::WriteOptions::default();
     no_wal.disable_wal(true);
@@ -190,7 +192,7 @@ fn flush_all(db: &rocksdb::DB, value: usize) {
         .unwrap();
 }
 
-/// The one value of all families.
+/// Opens the database and returns its value, which must be the same in all column families.
 fn read_common_value(dir: &Path) -> usize {
     let db = open_families(dir);
     let values = FAMILIES.map(|name| {
@@ -219,8 +221,8 @@ fn copy_with_manifest(original: &Path, content: &[u8]) -> tempfile::TempDir {
     dir
 }
 
-/// Every choice of the `size`d pieces between `begin` and `end`, as they are when the disk did
-/// not write them.
+/// Returns a copy of `intact` for every subset of the blocks of `size` bytes between `start` and `end`, with that
+/// subset zeroed as if the disk had not written it.
 fn torn_variants(intact: &[u8], start: usize, end: usize, size: usize) -> Vec<Vec<u8>> {
     let blocks: Vec<usize> = (start / size..end.div_ceil(size)).collect();
     let choices = 0_u32..1 << blocks.len();
@@ -236,8 +238,8 @@ fn torn_variants(intact: &[u8], start: usize, end: usize, size: usize) -> Vec<Ve
     choices.map(lose).collect()
 }
 
-/// Fault 31, with a flush of all families: one record for each and one sync. Wherever the batch
-/// lies within pages and blocks, whatever the disk wrote of it.
+/// Fault 31 for an atomic flush, which writes one edit per column family with one sync. The test covers many alignments
+/// of the batch to pages and blocks, and every subset of its pages.
 #[test]
 fn rocksdb_opens_after_a_torn_atomic_flush() {
     let original = tempfile::tempdir().unwrap();
@@ -268,7 +270,7 @@ fn rocksdb_opens_after_a_torn_atomic_flush() {
                 );
                 assert_ne!(torn, intact);
             }
-            // To open it is slow.
+            // Opening the database is slow, so only a sample of the variants is opened.
             if value % 16 != 0 && !crosses_block {
                 continue;
             }
@@ -291,7 +293,7 @@ fn rocksdb_opens_after_a_torn_atomic_flush() {
     assert!(checked > 100, "{checked}");
 }
 
-/// Fault 33: what a later flush proves to have been synced is not dropped.
+/// Fault 33: a later flush proves that the batch was synced, so it must not be discarded.
 #[test]
 fn a_torn_flush_is_damage_if_another_flush_follows() {
     let dir = tempfile::tempdir().unwrap();
@@ -303,7 +305,7 @@ fn a_torn_flush_is_damage_if_another_flush_follows() {
         let end = read_manifest(dir.path()).1.len();
         flush_all(&db, value);
         let intact = read_manifest(dir.path()).1;
-        // The sector in which the next one begins may have been written with that.
+        // The sector in which the next batch starts is excluded, because that batch rewrote it.
         for torn in torn_variants(
             &intact,
             start,

@@ -1,11 +1,12 @@
-//! What a record of a RocksDB manifest says of the batch it was written in.
+//! Parses a `VersionEdit` of RocksDB's MANIFEST, only to find its place in an atomic group.
 //!
-//! A flush of several families is one record for each, written with one sync. Each says how many of
-//! its group follow, and RocksDB takes a group that is not whole for one that never was.
+//! An atomic flush writes one edit per column family, with a single sync. Each edit records how many more follow, and
+//! RocksDB ignores a group that is incomplete. The tags are those of RocksDB's `db/version_edit.h`, and must be
+//! rechecked at each RocksDB upgrade.
 
-/// Single numbers: of the log before, next file, last sequence, and so on.
+/// The tags whose value is one varint, such as the log number, the next file number and the last sequence number.
 const VARINT_TAGS: [u64; 7] = [2, 3, 4, 9, 10, 200, 203];
-/// Single texts: comparator, name of a new family.
+/// The tags whose value is one string: the comparator, and the name of a new column family.
 const STRING_TAGS: [u64; 2] = [1, 201];
 const COMPACT_CURSOR: u64 = 5;
 const DELETED_FILE: u64 = 6;
@@ -14,11 +15,11 @@ const FAMILY_DROPPED: u64 = 202;
 const IN_ATOMIC_GROUP: u64 = 300;
 const NEW_BLOB_FILE: u64 = 400;
 const BLOB_GARBAGE: u64 = 401;
-/// Of later versions, and to be skipped by earlier ones: a text each.
+/// Marks a tag that older versions of RocksDB may skip. Its value is one string.
 const IGNORABLE_TAG_BIT: u64 = 1 << 13;
 
-/// How many records of the same batch follow the one with `payload`; `None` if it is not part of a
-/// group, or if it can't be read to its very end.
+/// Returns how many edits of the same atomic group follow the edit in `payload`. Returns `None` if it is not part of a
+/// group, or cannot be parsed to its end.
 pub(super) fn remaining_in_group(payload: &[u8]) -> Option<u64> {
     let mut cursor = FieldCursor(payload);
     let mut remaining = None;
@@ -55,10 +56,10 @@ pub(super) fn remaining_in_group(payload: &[u8]) -> Option<u64> {
     remaining
 }
 
+/// The unparsed rest of an edit. Its methods return `None` if the input ends early.
 struct FieldCursor<'a>(&'a [u8]);
 
 impl FieldCursor<'_> {
-    /// Seven bits a byte, the lowest first.
     fn varint(&mut self) -> Option<u64> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
@@ -76,7 +77,7 @@ impl FieldCursor<'_> {
         (0..count).try_for_each(|_| self.varint().map(drop))
     }
 
-    /// A length and as many bytes, each.
+    /// Skips `count` length-prefixed strings.
     fn skip_strings(&mut self, count: usize) -> Option<()> {
         (0..count).try_for_each(|_| {
             let len = usize::try_from(self.varint()?).ok()?;
@@ -85,7 +86,7 @@ impl FieldCursor<'_> {
         })
     }
 
-    /// Tagged texts, and behind them the tag `end`.
+    /// Skips pairs of a tag and a string, up to and including `end_tag`.
     fn skip_fields_until(&mut self, end_tag: u64) -> Option<()> {
         while self.varint()? != end_tag {
             self.skip_strings(1)?;
@@ -100,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// One with a number, a new file with one field, and its family.
+    /// Returns an edit with a log number, a new file with one custom field, and a column family, followed by `group`.
     fn version_edit(group: &[u8]) -> Vec<u8> {
         let new_file = [103, 0, 9, 200, 1, 1, b'a', 1, b'b', 3, 4, 5, 1, 7, 1];
         [&[2, 0x80, 1][..], &new_file, &[0xc8, 1, 3], group].concat()

@@ -1,3 +1,5 @@
+//! Builds snapshots, keeps track of the current one, and removes obsolete ones at startup.
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +17,7 @@ use crate::failure::FailureLatch;
 use crate::free_space::free_space;
 use crate::state::{Generation, read_position_at};
 
-/// The folder of snapshots. One is current; older ones stay while they are being read.
+/// The `snapshots` directory. One snapshot is current, and older ones remain only while they are being read.
 pub(crate) struct SnapshotDir {
     dir: PathBuf,
     failure: FailureLatch,
@@ -24,12 +26,8 @@ pub(crate) struct SnapshotDir {
 }
 
 impl SnapshotDir {
-    /// Keeps the newest whole snapshot in `folder` and removes everything else: half ones, older
-    /// ones, those of an entry before `oldest`, and damaged ones, whose place a new one can take.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Opens the directory and keeps only the newest complete snapshot whose index is at least `min_index`. Damaged
+    /// snapshots are removed too, because a new one can be built from the state.
     pub(crate) fn open(
         dir: &Path,
         min_index: Option<u64>,
@@ -47,10 +45,10 @@ impl SnapshotDir {
                 }
                 Err(error) => return Err(error),
             };
-            // A name that is only given to whole ones; others are of an earlier run's halves.
+            // A directory that still has its temporary name is left over from an earlier process.
             let has_final_name = path.file_name().is_some_and(|name| !is_temp_name(name));
-            // A kill left an installed state without its snapshot. A new one is made only if there
-            // is none; from this one a follower would be told to go on with entries that are gone.
+            // A crash during an install can leave a snapshot that is older than the start of the log. A follower that
+            // received it would need entries that no longer exist. Removing it causes a new one to be built.
             let is_usable = |snapshot: &StoredSnapshot| {
                 has_final_name && Some(snapshot.position().index) >= min_index
             };
@@ -80,7 +78,7 @@ impl SnapshotDir {
         self.current.lock().clone()
     }
 
-    /// Held while a snapshot is made or installed: one at a time.
+    /// Returns the lock that is held while a snapshot is built or installed, so that only one of these runs at a time.
     pub(crate) fn lock_builds(&self) -> MutexGuard<'_, ()> {
         self.build_lock.lock()
     }
@@ -90,14 +88,15 @@ impl SnapshotDir {
         self.build_lock.is_locked()
     }
 
-    /// A place for a snapshot from elsewhere.
+    /// Creates a temporary directory for a snapshot that another node sends.
     pub(crate) fn receive(&self) -> io::Result<IncomingSnapshot> {
         IncomingSnapshot::new(self.new_temp_path())
     }
 
-    /// Makes a snapshot of everything that is written to `generation`. What the snapshot is of is
-    /// read from the snapshot (design 10.4): more may be in it than was there when it was asked
-    /// for.
+    /// Builds a snapshot of all windows that have been written to `generation`.
+    ///
+    /// Its position is read from the checkpoint (design 10.4), because more windows may have been written since the
+    /// snapshot was requested.
     pub(crate) fn build(&self, generation: &Generation) -> io::Result<StagedSnapshot> {
         let temp_dir = TempSnapshotDir::create(self.new_temp_path())?;
         let path = temp_dir.path()?;
@@ -106,7 +105,8 @@ impl SnapshotDir {
         let previous = self.current();
         let mut files = Vec::new();
         let is_urgent = free_space(&data_path).is_ok_and(|space| space.free < space.total / 4);
-        // Without an earlier one a node that was restored waits for this before it serves.
+        // Read at full speed if the disk is filling up, because a snapshot allows the log to be purged. Do the same for
+        // the first snapshot, because a restored node waits for it before it serves clients.
         let mut limiter = RateLimiter::new(is_urgent || previous.is_none());
         for entry in fs::read_dir(&data_path)? {
             let entry = entry?;
@@ -145,8 +145,11 @@ impl SnapshotDir {
         })
     }
 
-    /// Makes `complete` the current snapshot, durably, unless the current one is newer or the same. One
-    /// of the same state may hold on to other files: those from before a compaction.
+    /// Durably makes `staged` the current snapshot, unless the current one is newer or identical. Returns the snapshot
+    /// that is current afterwards.
+    ///
+    /// A snapshot at the same position but with other files does replace the current one. That releases the files from
+    /// before a compaction.
     pub(crate) fn make_current(&self, staged: StagedSnapshot) -> io::Result<Arc<StoredSnapshot>> {
         let mut current = self.current.lock();
         if let Some(current) = &*current
@@ -173,7 +176,7 @@ impl SnapshotDir {
     }
 }
 
-/// Begins the name of what is not whole yet.
+/// The name prefix of a snapshot that is still being built or received.
 const TEMP_PREFIX: &str = "new-";
 
 fn is_temp_name(name: &std::ffi::OsStr) -> bool {

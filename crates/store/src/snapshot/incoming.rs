@@ -1,3 +1,5 @@
+//! Receives a snapshot into a temporary directory, and verifies it before it can be installed.
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -12,10 +14,10 @@ use crate::codec;
 use crate::data_dir;
 use crate::state::{read_position_at, verify_state};
 
-/// More files than any state has; a peer that announces more is not believed.
+/// The maximum number of files that a peer may send for one snapshot. It is far above what any real state has.
 const FILES_MAX: usize = 100_000;
 
-/// A snapshot on its way in. Dropped before it is adopted, its folder goes.
+/// A snapshot that is being received. Dropping it deletes its files.
 pub(crate) struct IncomingSnapshot {
     dir: TempSnapshotDir,
     files: Vec<SnapshotFile>,
@@ -24,7 +26,7 @@ pub(crate) struct IncomingSnapshot {
     finished: bool,
 }
 
-/// The file whose bytes come now.
+/// The file that is currently being received, with the length and checksum of its bytes so far.
 struct IncomingFile {
     file: File,
     expected: SnapshotFile,
@@ -32,11 +34,10 @@ struct IncomingFile {
     crc: u32,
 }
 
-/// A folder that is removed unless it becomes a snapshot.
+/// A temporary directory that is deleted on drop, unless [`Self::keep`] was called.
 pub(super) struct TempSnapshotDir(Option<PathBuf>);
 
 impl TempSnapshotDir {
-    /// Makes `path` with a `data` folder in it.
     pub(super) fn create(path: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&path)?;
         Ok(Self(Some(path)))
@@ -48,7 +49,7 @@ impl TempSnapshotDir {
             .ok_or_else(|| io::Error::other("the snapshot's directory is no longer available"))
     }
 
-    /// It is kept.
+    /// Cancels the deletion, and returns the path.
     pub(super) fn keep(mut self) -> io::Result<PathBuf> {
         self.0
             .take()
@@ -61,13 +62,13 @@ impl Drop for TempSnapshotDir {
         if let Some(path) = self.0.take()
             && let Err(error) = data_dir::remove_dir_if_exists(&path)
         {
-            // The next start removes it.
+            // The next start removes the directory.
             tracing::warn!(path = %path.display(), %error, "cannot remove a partial snapshot");
         }
     }
 }
 
-/// All files of a snapshot with its manifest, not yet among the snapshots.
+/// A complete snapshot, including its manifest, that is still in its temporary directory.
 pub(crate) struct StagedSnapshot {
     pub(super) dir: TempSnapshotDir,
     pub(super) manifest: Manifest,
@@ -78,8 +79,8 @@ impl StagedSnapshot {
         self.manifest.position
     }
 
-    /// Makes a state of it in the new folder `path`: files that never change are shared, the
-    /// others copied. Durable but for the name of `path` itself.
+    /// Creates a RocksDB database from this snapshot in the new directory `path`. Immutable files are hard-linked, and
+    /// the others are copied. The caller must sync the parent of `path`.
     pub(crate) fn link_into(&self, path: &Path) -> io::Result<()> {
         fs::create_dir_all(path)?;
         let from = data_path_of(self.dir.path()?);
@@ -108,7 +109,7 @@ impl IncomingSnapshot {
         })
     }
 
-    /// Reads position and membership from the files themselves and writes the manifest.
+    /// Reads the position and membership from the received files, and writes the manifest.
     pub(crate) fn into_staged(self) -> io::Result<StagedSnapshot> {
         if !self.finished {
             return Err(io::Error::new(
@@ -130,7 +131,7 @@ impl IncomingSnapshot {
         })
     }
 
-    /// The file that was begun last is as it was promised, and durable.
+    /// Verifies the length and checksum of the current file, if there is one, and syncs it.
     fn finish_file(&mut self) -> io::Result<()> {
         let Some(current_file) = self.current_file.take() else {
             return Ok(());
@@ -197,8 +198,9 @@ impl SnapshotReceiver for IncomingSnapshot {
         let path = self.dir.path()?;
         data_dir::sync_dir(&data_path_of(path))?;
         data_dir::sync_dir(path)?;
-        // What was damaged on the sender's disk before it was summed up comes with good sums. Found
-        // only when it is installed, it would end this node, and again after every restart.
+        // A file that was damaged before the sender computed its checksum passes the checks above, so load the state
+        // once. If the damage were found only during the install, it would stop this node, and do so again after every
+        // restart.
         if !planted(Bug::SnapshotNotChecked) {
             verify_state(&data_path_of(path))?;
         }

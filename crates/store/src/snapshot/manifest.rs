@@ -1,3 +1,6 @@
+//! The `manifest` file of a snapshot, and the rules for the names of a snapshot's files. This file is unrelated to
+//! RocksDB's MANIFEST.
+
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
@@ -10,7 +13,7 @@ use super::rate_limiter::RateLimiter;
 use crate::codec;
 use crate::data_dir;
 
-/// What a snapshot consists of. Its file is there exactly if the snapshot is whole.
+/// Describes a snapshot and lists its files. It is written last, so a snapshot without one is incomplete.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Manifest {
     pub(super) position: Position,
@@ -21,11 +24,11 @@ pub(super) struct Manifest {
 const FILE_NAME: &str = "manifest";
 
 impl Manifest {
-    /// Reads the one in `folder`; `None` if there is none.
+    /// Reads the manifest in `dir`, or returns `None` if there is none.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if it is damaged; else what the disk said.
+    /// `InvalidData` if the manifest is damaged.
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
         let raw = match fs::read(dir.join(FILE_NAME)) {
             Ok(raw) => raw,
@@ -57,11 +60,7 @@ impl Manifest {
         }))
     }
 
-    /// Writes it into `folder`, durably.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Durably writes the manifest to `dir`, as a CRC-32C followed by a protobuf message.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         let manifest = pb::SnapshotManifest {
             vote: None,
@@ -83,11 +82,11 @@ impl Manifest {
     }
 }
 
-/// Bytes of a file that are read at once when it is summed.
+/// The size of each read while a file's checksum is computed.
 const READ_BYTES: usize = 256 * 1024;
 
-/// Length and CRC-32C of a file, read at `pace`. One that RocksDB has written to its end is durable
-/// already; others are made so on the way.
+/// Returns the length and CRC-32C of a file, reading it at the rate of `limiter`. It also syncs the file unless
+/// `is_durable` says that RocksDB already has.
 pub(super) fn checksum_file(
     path: &Path,
     is_durable: bool,
@@ -112,8 +111,8 @@ pub(super) fn checksum_file(
     Ok((len, crc))
 }
 
-/// Whether a file that a peer names may be made: a plain name, not one that RocksDB would take for
-/// something else.
+/// Whether a file name from a peer is safe to create. It must not be a path, a hidden file, or the name of one of
+/// RocksDB's scratch files.
 pub(super) fn is_safe_file_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     !name.is_empty()
@@ -123,12 +122,13 @@ pub(super) fn is_safe_file_name(name: &str) -> bool {
         && !is_scratch(name)
 }
 
-/// What RocksDB writes beside the data: no part of a snapshot.
+/// Whether `name` is one of RocksDB's lock, log or temporary files, which are not part of a snapshot.
 pub(super) fn is_scratch(name: &str) -> bool {
     name == "LOCK" || name.starts_with("LOG") || name.ends_with(".dbtmp") || name.ends_with(".log")
 }
 
-/// Files of this kind are written once and never again, so several folders may share them.
+/// Whether `name` is a table or blob file. RocksDB never modifies these, so several directories can share them through
+/// hard links.
 pub(super) fn is_immutable(name: &str) -> bool {
     name.ends_with(".sst") || name.ends_with(".blob")
 }

@@ -1,12 +1,14 @@
+//! Limits the read rate of snapshots and backups.
+
 use std::time::{Duration, Instant};
 
-/// Bytes a second at which the files of a new snapshot are read: nobody waits for it, and commands
-/// need the same two cores and the same disk.
+/// The maximum read rate. Snapshots and backups are background work, and compete with client commands for the CPU and
+/// the disk.
 const BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
-/// A lead shorter than this is not slept off: a small snapshot is made at once.
+/// Shorter delays are skipped, so that a small snapshot is built without sleeping.
 const SLEEP_MIN: Duration = Duration::from_millis(10);
 
-/// Keeps a long reading slow.
+/// Slows a long sequential read down to [`BYTES_PER_SECOND`] by sleeping.
 pub(crate) struct RateLimiter {
     started_at: Instant,
     bytes: u64,
@@ -14,7 +16,7 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// An urgent one is not slowed down: the disk fills up, and a snapshot makes room.
+    /// An urgent limiter never sleeps. This is for a snapshot that is needed at once, for example to free disk space.
     pub(crate) fn new(is_urgent: bool) -> Self {
         Self {
             is_urgent,
@@ -23,7 +25,7 @@ impl RateLimiter {
         }
     }
 
-    /// So many bytes were read: sleeps until that was not too fast.
+    /// Records that `bytes` more were read, and sleeps if the reader is ahead of the rate limit.
     pub(crate) fn throttle(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         let delay = time_to_read(self.bytes).saturating_sub(self.started_at.elapsed());
@@ -33,7 +35,7 @@ impl RateLimiter {
     }
 }
 
-/// When so many bytes may have been read.
+/// Returns how long reading `bytes` takes at the maximum rate.
 fn time_to_read(bytes: u64) -> Duration {
     Duration::from_millis(bytes.saturating_mul(1000) / BYTES_PER_SECOND)
 }

@@ -1,3 +1,5 @@
+//! A complete snapshot on disk, from which the leader reads the chunks that it sends.
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -11,18 +13,17 @@ use trellis_consensus::{Membership, Position, Snapshot, SnapshotFile};
 use super::manifest::Manifest;
 use crate::failure::FailureLatch;
 
-/// A whole snapshot on disk. Its folder goes when a newer one has taken its place and nobody reads
-/// in it any more.
+/// A complete snapshot on disk. After [`Self::retire`], dropping the last reference deletes its directory.
 pub(crate) struct StoredSnapshot {
     dir: PathBuf,
     manifest: Manifest,
     obsolete: AtomicBool,
     failure: FailureLatch,
-    /// How far the file that was begun last was read, in order.
+    /// The progress of the latest sequential read of a file, for [`Self::verify_chunk`].
     progress: Mutex<ReadProgress>,
 }
 
-/// A file that is read from its begin to its end, and the checksum so far.
+/// The position in a file that is read from start to end, and the checksum up to there.
 #[derive(Default)]
 struct ReadProgress {
     name: String,
@@ -41,9 +42,10 @@ impl StoredSnapshot {
         }
     }
 
-    /// A file that goes out whole is looked at on the way: its receiver refuses it if it is not
-    /// what the manifest promises, and would do so for ever (fault 35). Its tables are those of the
-    /// state, so this node is out then.
+    /// Verifies the checksum of a file while it is sent from start to end. Chunks that are out of sequence are ignored.
+    ///
+    /// The receiver would reject a damaged file on every attempt (fault 35). The snapshot shares its tables with this
+    /// node's state, so a mismatch quarantines this node.
     fn verify_chunk(&self, file: &SnapshotFile, offset: u64, chunk: &[u8]) -> io::Result<()> {
         let mut progress = self.progress.lock();
         if offset == 0 {
@@ -68,8 +70,8 @@ impl StoredSnapshot {
         Ok(())
     }
 
-    /// Looks whether all files are there, with the right length; their content is looked at by who
-    /// receives it.
+    /// Opens the snapshot in `dir`. Returns `None` if it has no manifest, or a file is missing or has the wrong length.
+    /// The contents of the files are verified only when they are sent.
     pub(super) fn open(dir: PathBuf, failure: &FailureLatch) -> io::Result<Option<Self>> {
         let Some(manifest) = Manifest::read(&dir)? else {
             return Ok(None);
@@ -83,18 +85,18 @@ impl StoredSnapshot {
         Ok(Some(Self::new(dir, manifest, failure)))
     }
 
-    /// Whether it is newer than that, or the same.
     pub(super) fn is_newer_or_identical(&self, other: &Manifest) -> bool {
         let ours = &self.manifest;
         ours.position > other.position || ours == other
     }
 
+    /// Marks the snapshot as replaced, so that it is deleted when its last reader drops it.
     pub(super) fn retire(&self) {
         self.obsolete.store(true, Ordering::Relaxed);
     }
 
-    /// The checksum of a file that is the same as this snapshot's of that name: the very same one,
-    /// by hard link.
+    /// Returns the known length and checksum of `path` if it is a hard link to this snapshot's file `name`. The caller
+    /// then need not read the file again.
     pub(super) fn checksum_if_same_file(
         &self,
         path: &Path,
@@ -113,7 +115,7 @@ impl StoredSnapshot {
     }
 }
 
-/// Where the files of the snapshot in `folder` are, apart from its manifest.
+/// Returns the subdirectory with the RocksDB files of the snapshot in `dir`.
 pub(super) fn data_path_of(dir: &Path) -> PathBuf {
     dir.join("data")
 }
@@ -123,7 +125,7 @@ impl Drop for StoredSnapshot {
         if self.obsolete.load(Ordering::Relaxed)
             && let Err(error) = fs::remove_dir_all(&self.dir)
         {
-            // The next start removes it.
+            // The next start removes the directory.
             tracing::warn!(path = %self.dir.display(), %error, "cannot remove an old snapshot");
         }
     }

@@ -1,4 +1,6 @@
-//! The state as a backup. Nobody waits for it, and nothing of it is kept on disk.
+//! Streams a backup from the stored state while the node keeps running (ADR 0011).
+//!
+//! The backup reads from a RocksDB snapshot, so it neither blocks `apply` nor copies any files.
 
 use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,7 +17,7 @@ use crate::backup::BackupWriter;
 use crate::codec;
 use crate::snapshot::RateLimiter;
 
-/// A moment of the state that is on its way to the disk.
+/// The applied position that a backup must include, with the totals at that position for progress reports.
 #[derive(Debug)]
 pub struct BackupPoint {
     position: Position,
@@ -24,29 +26,28 @@ pub struct BackupPoint {
     body_bytes: u64,
 }
 
-/// Whose state a backup is of.
+/// Identifies the source of a backup in its header.
 #[derive(Clone, Debug)]
 pub struct BackupMetadata {
-    /// Which cluster.
     pub cluster: ClusterId,
-    /// The node that writes it.
+    /// The node that writes the backup.
     pub node: NodeId,
-    /// Its name.
+    /// That node's name.
     pub name: String,
-    /// The version of its program.
+    /// That node's version of Trellis.
     pub version: String,
 }
 
-/// Rows between two looks whether it may go on.
+/// The number of rows between two calls of `may_continue`.
 const ROWS_PER_CHECK: u64 = 10_000;
 
 impl RocksStateStore {
-    /// Marks the state as it is now for [`Self::save`]. Quick. To be called between two entries, when who
-    /// is answered from the last one has its bodies.
+    /// Closes the open window, and returns the position for [`Self::write_backup`]. This does not wait for the disk. It
+    /// must be called between two entries, after the replies to the last entry have pinned their bodies.
     ///
     /// # Errors
     ///
-    /// There is no state yet, or the disk has failed.
+    /// No entry has been applied yet, or the store has stopped.
     pub fn begin_backup(&self, machine: &Machine) -> io::Result<BackupPoint> {
         self.context.failure.check()?;
         let (position, install_count) = self.context.close_pending_window(machine)?;
@@ -59,13 +60,11 @@ impl RocksStateStore {
         })
     }
 
-    /// Hands the state to `out` as a backup, piece by piece: as it was at `frozen`, or a moment later.
-    /// Blocks for as long as that takes. Deleted jobs keep their room on disk meanwhile, so `may_go_on`
-    /// is asked from time to time; what it refuses for is told to whoever reads the backup.
+    /// Writes a backup of the state at `point` or slightly later, and passes it to `out` in chunks. This blocks until
+    /// the backup is complete.
     ///
-    /// # Errors
-    ///
-    /// What `out` said, or why the backup is not whole.
+    /// Deleted jobs keep their disk space meanwhile, so `may_continue` is called periodically. If it returns an error,
+    /// the backup is aborted, and the reason is written to it for its reader.
     pub fn write_backup(
         &self,
         point: &BackupPoint,
@@ -137,7 +136,7 @@ fn decode_job(row: &[u8]) -> io::Result<JobRow> {
     }
 }
 
-/// The row of counters, and what stands before all rows.
+/// Returns the encoded meta row, and the backup's header.
 fn build_header(
     view: &ReadView<'_>,
     digest: u64,

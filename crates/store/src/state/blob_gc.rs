@@ -1,30 +1,33 @@
-//! Files with bodies, and when it is worth to rewrite some.
+//! Decides how many of RocksDB's blob files, which hold the large bodies, compactions may rewrite.
 //!
-//! RocksDB removes a file when its last body is dead. Jobs are mostly done in the order in which they came, so
-//! that is enough while few live long. A rewrite copies living bodies before it frees anything: of a backlog that
-//! nearly fills the disk it must not touch much at once.
+//! RocksDB deletes a blob file once all its bodies are deleted. Jobs mostly finish in arrival order, so that suffices
+//! unless many live long. Garbage collection copies the live bodies of a file before it frees any space, so with a
+//! backlog that nearly fills the disk it must rewrite only a few files at a time.
 
-/// What there is of them.
+/// The number and total size of the blob files, and the free disk space.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BlobStats {
     pub(super) files: u64,
     pub(super) bytes: u64,
-    /// Of these bytes, those of deleted jobs.
+    /// The part of `bytes` that belongs to deleted bodies.
     pub(super) garbage_bytes: u64,
-    /// On the whole disk.
+    /// The free space of the file system.
     pub(super) free_bytes: u64,
 }
 
 impl BlobStats {
-    /// The share of the oldest files that compactions rewrite, as RocksDB wants it: as many as need a quarter of
-    /// the free room at most, but one at least. None while less is dead than is free, and than a quarter.
+    /// Returns the value for RocksDB's `blob_garbage_collection_age_cutoff`: the fraction of the blob files, oldest
+    /// first, that compactions rewrite.
+    ///
+    /// It is 0 until the garbage exceeds either the free space or a quarter of the files' size. It then covers as many
+    /// files as fit in a quarter of the free space, but at least one file and at most a quarter of them.
     pub(super) fn gc_age_cutoff(self) -> String {
         if self.files == 0 || self.garbage_bytes <= self.free_bytes.min(self.bytes / 4) {
             return "0".to_owned();
         }
         let average = (self.bytes / self.files).max(1);
         let count = (self.free_bytes / 4 / average).clamp(1, self.files.div_ceil(4));
-        // It multiplies and rounds down.
+        // RocksDB multiplies the fraction by the number of files and rounds down, so add half a file.
         let fraction = (count as f64 + 0.5) / self.files as f64;
         format!("{:.9}", fraction.min(1.0))
     }
@@ -36,7 +39,7 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// How many files that are.
+    /// Returns the number of files that RocksDB would rewrite.
     fn files_rewritten(files: u64, bytes: u64, garbage_bytes: u64, free_bytes: u64) -> u64 {
         let stats = BlobStats {
             files,
@@ -58,7 +61,7 @@ mod tests {
 
     #[test]
     fn the_number_of_rewritten_files_is_limited_by_free_space() {
-        // A quarter is dead: some old files, and not more than fit.
+        // More than a quarter is garbage. The free space limits the first case, and a quarter of the files the second.
         assert_eq!(files_rewritten(400, 80 * GIB, 30 * GIB, 20 * GIB), 25);
         assert_eq!(files_rewritten(400, 80 * GIB, 30 * GIB, 1_000 * GIB), 100);
         // The disk is nearly full.

@@ -1,3 +1,15 @@
+//! Finds job bodies for replies, and keeps them readable until they are sent.
+//!
+//! The state machine holds no bodies. A new body is first in the dirty set, then in a queued window, and finally in
+//! RocksDB and, for a while, in the [`BodyCache`].
+//!
+//! A reply *pins* its body, because the client may read slowly and the job may be deleted meanwhile (design 10.6).
+//! There are two kinds of pin:
+//!
+//! - A [`MemoryPin`] holds the bytes. It is used if the body is not written yet, or is small and cached.
+//! - A [`DiskPin`] only increments a count in [`PinCounts`], which postpones the deletion of the body from RocksDB. The
+//!   body is read when it is needed.
+
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
@@ -14,10 +26,11 @@ use super::context::{StateContext, is_replacing};
 use super::generation::Generation;
 use super::history::StoredHistory;
 
-/// The newest bodies, in memory beside those of open windows, bounded in bytes: most queues are
-/// short, and what is put is soon reserved. What is older is read from disk.
+/// A size-limited cache of the most recently written bodies, which evicts the oldest first. Most queues are short, so a
+/// job is usually reserved soon after it is put.
 ///
-/// Ids only rise, and windows come in order, so that a line of bodies is always sorted.
+/// Job IDs increase and windows are written in order, so the entries are sorted by ID and can be found by binary
+/// search.
 pub(super) struct BodyCache {
     bytes_max: usize,
     entries: Mutex<CacheEntries>,
@@ -25,12 +38,12 @@ pub(super) struct BodyCache {
 
 #[derive(Default)]
 struct CacheEntries {
-    /// `None`: the job is gone, its place is still there.
+    /// Sorted by job ID. A deleted job leaves `None` in its entry until that is evicted.
     bodies: VecDeque<(JobId, Option<Bytes>)>,
     bytes: usize,
 }
 
-/// What a place costs beside the body.
+/// The memory that is counted for an entry in addition to its body.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 impl BodyCache {
@@ -47,17 +60,16 @@ impl BodyCache {
         entries.bodies[position].1.clone()
     }
 
-    /// Takes the bodies of new jobs, in the order of their ids.
+    /// Adds the bodies of new jobs, which must be sorted by ID.
     ///
-    /// Each is copied: as it came it is a part of an entry of the log, all of which would stay in
-    /// memory with it.
+    /// Each body is copied. The original is a slice of a log entry, and would keep that whole entry in memory.
     pub(super) fn extend(&self, bodies: &[(JobId, Bytes)]) {
         let mut entries = self.entries.lock();
         for (job, body) in bodies {
             if body.len() + ENTRY_OVERHEAD_BYTES > self.bytes_max {
                 continue;
             }
-            // A state that was replaced may have begun again; ids of jobs that are gone.
+            // IDs can go backwards only if the state was replaced. Clear the cache so that it stays sorted.
             if entries.bodies.back().is_some_and(|(last, _)| last >= job) {
                 *entries = CacheEntries::default();
             }
@@ -89,7 +101,7 @@ impl CacheEntries {
     }
 }
 
-/// How often each body on disk is owed to a connection: its row stays until that is 0.
+/// The number of [`DiskPin`]s for each job. A body is not deleted from RocksDB while it has any.
 #[derive(Default)]
 pub(super) struct PinCounts(Mutex<HashMap<JobId, u32>>);
 
@@ -113,11 +125,10 @@ impl PinCounts {
     }
 }
 
-/// Cached bodies up to this length are kept by those who are owed them: that is less work than
-/// keeping their rows.
+/// A cached body up to this size is pinned in memory, which is cheaper than postponing its deletion from RocksDB.
 const MEMORY_PIN_BYTES_MAX: usize = 4 * 1024;
 
-/// Hands out owed bodies.
+/// Gives the node access to the bodies and the message history of the stored state.
 pub(super) struct RocksBodies {
     pub(super) context: Arc<StateContext>,
 }
@@ -137,7 +148,7 @@ impl BodyStore for RocksBodies {
             bytes,
             gauge: metrics.pinned_bytes.clone(),
         };
-        // Before anything is looked at: what an install does behind it shows.
+        // Read this before looking for the body, so that an install that starts afterwards is detected.
         let install_phase = self.context.install_phase.load(Ordering::SeqCst);
         let unwritten = self.context.unwritten_body(job);
         let cached = match unwritten {
@@ -147,8 +158,8 @@ impl BodyStore for RocksBodies {
         if unwritten.is_some() || cached.is_some() {
             metrics.body_hits.inc();
         }
-        // What is cached is on disk as well: a long body must not stay in memory behind its time
-        // there because a client does not read.
+        // A cached body is also in RocksDB. A large one is pinned there, so that a client that does not read cannot
+        // keep it in memory after its eviction.
         let cached = cached.filter(|body| body.len() <= MEMORY_PIN_BYTES_MAX);
         match unwritten.or(cached) {
             Some(body) => PinnedBody::from_source(
@@ -176,7 +187,7 @@ impl BodyStore for RocksBodies {
     }
 }
 
-/// Takes its bytes off the gauge when it is dropped.
+/// Subtracts a pin's bytes from the gauge when it is dropped.
 struct GaugeGuard {
     bytes: u32,
     gauge: Gauge,
@@ -188,6 +199,7 @@ impl Drop for GaugeGuard {
     }
 }
 
+/// A pinned body that is held in memory.
 struct MemoryPin {
     body: Bytes,
     _gauge_guard: GaugeGuard,
@@ -203,21 +215,21 @@ impl BodySource for MemoryPin {
     }
 }
 
+/// A pinned body that stays in RocksDB until it is read.
 struct DiskPin {
     job: JobId,
     context: Arc<StateContext>,
-    /// The state that owes it; a snapshot may replace that meanwhile.
+    /// The generation that was current when the body was pinned. Holding it keeps its files if a snapshot replaces it.
     generation: Arc<Generation>,
-    /// [`Shared::turn`] when it was owed.
+    /// The value of [`StateContext::install_phase`] when the body was pinned.
     install_phase: u64,
     loaded_body: RwLock<Option<Bytes>>,
     gauge_guard: GaugeGuard,
 }
 
 impl DiskPin {
-    /// Whether a snapshot took the state's place while this was owed, or shortly before. Then the
-    /// machine that named the body and the generation it is looked for in may be of two states:
-    /// that it is not there is nobody's damage.
+    /// Whether a snapshot was installed while the body was pinned, or just before. The state machine that named the job
+    /// may then not match `generation`, so a missing body is not damage.
     fn was_replaced(&self) -> bool {
         is_replacing(self.install_phase)
             || self.context.install_phase.load(Ordering::SeqCst) != self.install_phase
@@ -314,7 +326,7 @@ mod tests {
         assert_eq!(entries.bytes, entries.bodies.len() * ENTRY_OVERHEAD_BYTES);
     }
 
-    /// As it came it is a part of an entry of many jobs, which would stay in memory with it.
+    /// A body arrives as a slice of a log entry with many jobs, and must not keep that entry in memory.
     #[test]
     fn a_cached_body_keeps_nothing_else_in_memory() {
         let entry = Bytes::from(vec![7; 100_000]);

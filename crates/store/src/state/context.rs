@@ -1,3 +1,15 @@
+//! The state that `apply`, the background threads and readers share, and the operations that coordinate them: queueing
+//! windows, flushing, and building and installing snapshots.
+//!
+//! A snapshot build waits until its window is written, flushes, and takes a checkpoint, while `apply` continues.
+//!
+//! An install first creates and loads the new generation, so a bad snapshot leaves the old state intact. It then
+//! increments the *install count*, discards the unwritten windows, stops the old threads, and replaces `CURRENT`
+//! (design 10.5). A build, backup or history read that was waiting for an old window notices the new install count and
+//! stops waiting.
+//!
+//! Lock order: the mutex of the threads, the snapshot build lock, `dirty`, then `queue`.
+
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
@@ -27,9 +39,9 @@ use crate::options::StateOptions;
 use crate::snapshot::{IncomingSnapshot, SnapshotDir, StagedSnapshot};
 use crate::watermarks::Watermarks;
 
-/// What the mirror, its threads and its bodies share.
+/// The state that the store, its threads and the pinned bodies share.
 pub(super) struct StateContext {
-    /// Generations and the pointer to the present one.
+    /// The directory that contains the generations and `CURRENT`.
     pub(super) state_dir: PathBuf,
     pub(super) format: FormatFile,
     pub(super) options: StateOptions,
@@ -40,39 +52,42 @@ pub(super) struct StateContext {
     pub(super) pins: PinCounts,
     pub(super) dirty: Mutex<DirtySet>,
     pub(super) queue: Mutex<WindowQueue>,
-    /// Something in the line has changed, or a thread should look whether it is over.
+    /// Notified when `queue` changes, or when the threads should check whether to stop.
     pub(super) queue_changed: Condvar,
-    /// For apply, which waits without a thread.
+    /// Wakes `apply`, which waits asynchronously, when the writer has made space for another window.
     pub(super) capacity_available: Notify,
     pub(super) generation: RwLock<Arc<Generation>>,
     pub(super) snapshots: SnapshotDir,
-    /// Moves when an install begins to replace the state, and once more with the first entry that
-    /// is recorded after it. Odd between: readers may still look at the machine of the old state,
-    /// which is replaced last, and not by us.
+    /// Increases when an install starts to replace the state, and again when the first entry after it is recorded. In
+    /// between it is odd: consensus replaces the state machine only after the install, so readers may still see the old
+    /// one.
     pub(super) install_phase: AtomicU64,
 }
 
-/// Whether at that [`Shared::turn`] machine and disk may be of two states.
+/// Whether, at this [`StateContext::install_phase`], the state machine and the generation may belong to different
+/// states.
 pub(super) fn is_replacing(phase: u64) -> bool {
     phase % 2 == 1
 }
 
-/// Closed windows, and how far the disk is.
+/// The closed windows that are not written yet, and the progress of writing and flushing.
 #[derive(Default)]
 pub(super) struct WindowQueue {
+    /// The windows, oldest first, each with the time at which it was closed.
     pub(super) windows: VecDeque<(Instant, Arc<WriteWindow>)>,
-    /// Applied index of the last written window.
+    /// The applied index of the last written window.
     pub(super) written_index: Option<u64>,
-    /// Applied index that is durable.
+    /// The applied index up to which the state is known to be flushed.
     pub(super) durable_index: Option<u64>,
-    /// Bytes of windows written since the last flush began.
+    /// The size of the windows that were written since the last flush started.
     pub(super) unflushed_bytes: u64,
     pub(super) flush_requested: bool,
-    /// Counts installed snapshots: what began under another one is void.
+    /// The number of snapshots installed since the store was opened. Work that started at a lower count refers to a
+    /// state that no longer exists.
     pub(super) install_count: u64,
-    /// One is being installed, and is not among the snapshots yet.
+    /// A snapshot is being installed, and is not the current snapshot yet.
     pub(super) installing: bool,
-    /// Nothing will be written any more.
+    /// The store was dropped, so the remaining windows will not be written.
     pub(super) closed: bool,
 }
 
@@ -81,21 +96,22 @@ impl StateContext {
         self.generation.read().clone()
     }
 
-    /// To be called before anything of `machine` is taken in: an older binary must not open what it
-    /// would misread.
+    /// Raises the directory's format to match the feature level of `machine`. Call this before storing any of its rows,
+    /// so that an older binary does not open data that it would misread.
     pub(super) fn raise_format(&self, machine: &Machine) -> io::Result<()> {
         let raised = self.format.raise_for_level(machine.feature_level());
         raised.map_err(|error| self.failure.stop_on_error("cannot upgrade FORMAT", &error))
     }
 
-    /// The old windows are about to go.
+    /// Advances the install phase to a new odd value, before the old windows are discarded.
     fn begin_replacement(&self) {
         let phase = self.install_phase.load(Ordering::SeqCst);
         let step = if is_replacing(phase) { 2 } else { 1 };
         self.install_phase.store(phase + step, Ordering::SeqCst);
     }
 
-    /// The machine that records is that of the present generation.
+    /// Makes the install phase even, because the state machine that records entries now belongs to the current
+    /// generation.
     pub(super) fn end_replacement(&self) {
         let phase = self.install_phase.load(Ordering::SeqCst);
         if is_replacing(phase) {
@@ -109,8 +125,8 @@ impl StateContext {
         self.capacity_available.notify_waiters();
     }
 
-    /// The oldest closed window, which stays in line while it is being written. `None` when it is
-    /// over.
+    /// Blocks until a window is queued and returns the oldest, or returns `None` once `should_stop` is true. The window
+    /// stays in the queue while it is written, so that readers still find its bodies.
     pub(super) fn next_window(&self, should_stop: impl Fn() -> bool) -> Option<Arc<WriteWindow>> {
         let mut queue = self.queue.lock();
         loop {
@@ -124,6 +140,7 @@ impl StateContext {
         }
     }
 
+    /// Caches the bodies of the oldest window, removes it from the queue, and requests a flush if one is due.
     pub(super) fn on_window_written(&self, window: &WriteWindow) {
         self.cache.extend(&window.bodies);
         let metrics = &self.metrics;
@@ -144,7 +161,7 @@ impl StateContext {
         self.capacity_available.notify_waiters();
     }
 
-    /// Blocks until a flush is wanted; false when it is over.
+    /// Blocks until a flush is requested. Returns false once `should_stop` is true.
     pub(super) fn wait_for_flush_request(&self, should_stop: impl Fn() -> bool) -> bool {
         let mut queue = self.queue.lock();
         loop {
@@ -178,7 +195,7 @@ impl StateContext {
         Ok(())
     }
 
-    /// A restart finds everything up to `index`, so the log need not have it any more.
+    /// Records that a restart will find the state up to `index`, which allows the log to be purged up to there.
     fn raise_durable(&self, index: u64) {
         let mut queue = self.queue.lock();
         if queue.durable_index < Some(index) {
@@ -188,8 +205,8 @@ impl StateContext {
         }
     }
 
-    /// A body that may not be on disk yet: of an open window, or of one on its way to the disk.
-    /// It moves in this direction, and then into the cache, so it can't be missed.
+    /// Returns the body of `job` if it is in the open window or a queued one. A body moves from the open window to the
+    /// queue and then to RocksDB, so searching in that order cannot miss it.
     pub(super) fn unwritten_body(&self, job: JobId) -> Option<Bytes> {
         if let Some(body) = self.dirty.lock().body(job) {
             return Some(body);
@@ -201,7 +218,7 @@ impl StateContext {
             .find_map(|(_, window)| window.body(job).cloned())
     }
 
-    /// Closes the window and puts it in line.
+    /// Closes the open window and queues it for the writer.
     pub(super) fn close_window(
         &self,
         dirty: &mut DirtySet,
@@ -222,8 +239,10 @@ impl StateContext {
         self.queue_changed.notify_all();
     }
 
-    /// Sends everything applied on its way to the disk: up to which entry, and in which epoch. `machine`
-    /// is exactly there, and who is answered from that entry has the bodies.
+    /// Closes the open window if any entry was applied since the last one, even if the queue is full. Returns the
+    /// applied position and the install count, for [`Self::wait_written`].
+    ///
+    /// `machine` must be at that position, and the replies to the last entry must already have pinned their bodies.
     pub(super) fn close_pending_window(&self, machine: &Machine) -> io::Result<(Position, u64)> {
         let mut dirty = self.dirty.lock();
         let applied = dirty.applied.ok_or_else(|| {
@@ -238,14 +257,15 @@ impl StateContext {
         Ok((applied, self.queue.lock().install_count))
     }
 
-    /// Whether the window should be closed now.
+    /// Whether the open window is large or old enough to be closed, and the queue has space for it.
     pub(super) fn should_close_window(&self, dirty: &DirtySet, now: Instant) -> bool {
         let Some(since) = dirty.dirty_since() else {
             return false;
         };
         let is_due = dirty.bytes() >= self.options.window_bytes
             || now.duration_since(since) >= self.options.window_duration;
-        // With the line full it goes on growing; only at its bound apply waits.
+        // While the queue is full, the open window keeps growing. `apply` blocks only when that window reaches its size
+        // limit.
         is_due && self.queue.lock().windows.len() < self.options.queued_windows_max
     }
 
@@ -255,8 +275,8 @@ impl StateContext {
             || self.queue.lock().windows.len() < self.options.queued_windows_max
     }
 
-    /// Blocks until everything up to `index` is written; false if a snapshot was installed
-    /// meanwhile.
+    /// Blocks until the windows up to `index` are written. Returns false if a snapshot was installed since
+    /// `install_count` was read.
     pub(super) fn wait_written(&self, index: u64, install_count: u64) -> io::Result<bool> {
         let mut queue = self.queue.lock();
         loop {
@@ -274,7 +294,8 @@ impl StateContext {
         }
     }
 
-    /// Writes the state down as a snapshot: blocks as long as that takes.
+    /// Builds a snapshot that includes at least `min_position`, and blocks until it is done. If an install intervenes,
+    /// this returns the installed snapshot instead.
     pub(super) fn build_snapshot(
         &self,
         min_position: Position,
@@ -291,7 +312,7 @@ impl StateContext {
             self.failure
                 .stop_on_error("cannot create a snapshot", &error)
         })?;
-        // An install that comes after this look waits for the building and then replaces it.
+        // An install that starts after this check waits for the build lock, and then replaces this snapshot.
         if self.queue.lock().install_count != install_count {
             drop((staged, build_guard));
             return self.wait_for_installed_snapshot();
@@ -300,7 +321,7 @@ impl StateContext {
             self.failure
                 .stop_on_error("cannot store the snapshot", &error)
         })?;
-        // The checkpoint flushed the state once more, with the windows that were written since the flush above.
+        // The checkpoint flushed the state again, including the windows that were written since the flush above.
         self.raise_durable(snapshot.position().index);
         self.metrics.snapshots.inc();
         self.metrics
@@ -309,7 +330,8 @@ impl StateContext {
         Ok(snapshot)
     }
 
-    /// Makes the newest snapshot anew of the same or a later state, if there is one.
+    /// Replaces the current snapshot, if there is one, with one of the same or a later position. This releases the
+    /// obsolete files that the old snapshot linked.
     pub(super) fn rebuild_snapshot(&self) -> io::Result<()> {
         let Some(current) = self.snapshots.current() else {
             return Ok(());
@@ -324,8 +346,8 @@ impl StateContext {
         Ok(())
     }
 
-    /// What overtook a snapshot that was being made: blocks until its installation has ended, for
-    /// which the caller must have let go of [`SnapshotFolder::building`].
+    /// Waits for the install that superseded a snapshot build, and returns the current snapshot. The install needs
+    /// [`SnapshotDir::lock_builds`], so the caller must have released it.
     fn wait_for_installed_snapshot(&self) -> io::Result<Arc<dyn Snapshot>> {
         let mut queue = self.queue.lock();
         loop {
@@ -345,8 +367,8 @@ impl StateContext {
         }
     }
 
-    /// Design 10.5. Apply stands still meanwhile. Whatever is wrong with the files is found before
-    /// anything of the old state is touched.
+    /// Replaces the state with a received snapshot, and returns the new state machine (design 10.5). `apply` does not
+    /// run meanwhile. The new generation is opened and loaded before the old one is touched.
     pub(super) fn install(
         self: &Arc<Self>,
         incoming: IncomingSnapshot,
@@ -389,8 +411,8 @@ impl StateContext {
         Ok(loaded)
     }
 
-    /// Puts `generation` in the state's place, and `complete`, of which it was made, on the snapshots.
-    /// An error leaves neither the old state nor the new one.
+    /// Makes `generation` the current state, and `staged`, from which it was created, the current snapshot. After an
+    /// error neither state is usable, so the caller must stop the store.
     fn switch_generation(
         self: &Arc<Self>,
         staged: StagedSnapshot,
@@ -409,9 +431,10 @@ impl StateContext {
             queue.windows.clear();
             self.queue_changed.notify_all();
         }
-        // A snapshot of the old state that is being made is thrown away by its maker.
+        // A build of the old state that is still running sees the new install count and discards its result.
         let _build_guard = self.snapshots.lock_builds();
-        // Waits for a window that is being written, then nobody writes the old state any more.
+        // Dropping the threads waits for a write or flush in progress. After that, nothing writes to the old
+        // generation.
         threads.take();
         current.write(&self.state_dir)?;
         *self.generation.write() = generation.clone();
@@ -438,7 +461,6 @@ impl StateContext {
     }
 }
 
-/// Gauges are signed.
 pub(super) fn as_gauge(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }

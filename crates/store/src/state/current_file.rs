@@ -1,3 +1,6 @@
+//! The file `state/CURRENT`, which names the current generation. It is distinct from the `CURRENT` file that RocksDB
+//! keeps inside each generation.
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -5,30 +8,29 @@ use std::path::{Path, PathBuf};
 use crate::codec;
 use crate::data_dir;
 
-/// Which generation is the state: the file `CURRENT` in its folder, swapped last when a snapshot
-/// is installed.
+/// The content of `state/CURRENT`. Replacing this file is the atomic step that installs a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CurrentFile {
-    /// Name of the folder.
+    /// The number of the current generation, which is also the name of its directory.
     pub(crate) generation: u64,
-    /// Index at which the snapshot was that it began with, if it did. Up to there the log may be
-    /// missing, for one crash long: it is purged after the pointer is swapped.
+    /// The index of the snapshot or backup from which the generation was created, if any. After a crash the log may end
+    /// before this index, because it is purged only after this file is replaced.
     pub(crate) installed_index: Option<u64>,
 }
 
 impl CurrentFile {
-    /// What [`Pointer::write`] leaves beside `CURRENT` when it is killed.
+    /// The temporary file that [`CurrentFile::write`] leaves if the process is killed.
     pub(super) const TEMP_NAME: &str = "CURRENT.new";
 
     pub(crate) fn generation_path(self, dir: &Path) -> PathBuf {
         dir.join(self.generation.to_string())
     }
 
-    /// What is written in `folder`; `None` if it is new.
+    /// Reads `CURRENT` in `dir`, or returns `None` if it does not exist.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if it is no pointer; else what the disk said.
+    /// `InvalidData` if the content is invalid or its checksum does not match.
     pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
         let text = match fs::read_to_string(dir.join("CURRENT")) {
             Ok(text) => text,
@@ -40,11 +42,7 @@ impl CurrentFile {
         })
     }
 
-    /// Makes this the state, durably.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Atomically and durably replaces `CURRENT` in `dir`.
     pub(crate) fn write(self, dir: &Path) -> io::Result<()> {
         data_dir::replace_file(&dir.join("CURRENT"), self.to_string().as_bytes())
     }
@@ -70,7 +68,7 @@ impl CurrentFile {
             match line.split_once(' ')? {
                 ("generation", number) => current.generation = number.parse().ok()?,
                 ("installed", index) => current.installed_index = Some(index.parse().ok()?),
-                // Of what stands before it. An older version wrote none.
+                // The checksum covers the preceding lines. Older versions wrote none.
                 ("crc", hex) => crc = Some(u32::from_str_radix(hex, 16).ok()?),
                 _ => return None,
             }
@@ -114,7 +112,7 @@ mod tests {
         assert_eq!(old.generation, 3, "a file without a checksum is accepted");
     }
 
-    /// Fault 34. A pointer to another generation would make this one a left-over.
+    /// Fault 34. If the file named another generation, startup could delete the real one as a leftover.
     #[test]
     fn no_flipped_bit_changes_the_parsed_content() {
         let current = CurrentFile {

@@ -1,3 +1,17 @@
+//! Collects the changes of applied entries, and turns them into write windows (ADR 0001).
+//!
+//! For each entry, [`DirtySet`] records only which keys changed, along with new bodies and history records. When the
+//! window is closed, between two entries, it reads the current rows for those keys from the state machine. A row that
+//! changed many times is therefore written once, and a key without a row becomes a deletion. A job, tube or blocked
+//! reserve that was created and removed within the window is not written at all.
+//!
+//! Closing a window blocks `apply`. To keep that short when many jobs change, some job rows are encoded ahead, and
+//! encoded again if they change later.
+//!
+//! A deleted job's body may still be needed: it may be pinned, or a reply to the entry that deleted the job may be
+//! about to pin it. If that body is on disk, it becomes an *orphan*. The window stores a marker for it, and a later
+//! window or the next start deletes both.
+
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::ops::Range;
@@ -12,79 +26,76 @@ use super::history::PendingRecord;
 use super::schema::encode_row_into;
 use super::window::WriteWindow;
 
-/// What apply has changed since the last window was closed: names, not values. The values are
-/// taken from the machine when the window is closed, between two entries, so that they are those
-/// of exactly one applied index.
-///
-/// What is new and gone within one window (a job, a tube, a parked reserve) never touches the disk.
-///
-/// Bodies outlive their job by one entry at least: whoever is answered from an entry may still
-/// ask for the body of a job that this very entry deleted.
+/// The changes since the last window was closed, which form the *open* window.
 #[derive(Default)]
 pub(super) struct DirtySet {
     pub(super) applied: Option<Position>,
     pub(super) membership: Membership,
-    /// Up to where windows are closed.
+    /// The applied position of the last window that was closed.
     last_closed: Option<Position>,
-    /// No window was ever closed and the disk is empty: the first one takes every row.
+    /// The disk has no state yet, so the first window must include every row.
     needs_all_rows: bool,
     jobs: JobMap<DirtyJob>,
+    /// The changed keys other than jobs.
     rows: BTreeSet<Key>,
-    /// Changed jobs whose rows are not encoded, in the order of their changes.
+    /// The changed jobs that have no current encoding, in the order in which they changed.
     unencoded_jobs: VecDeque<JobId>,
-    /// Rows that were encoded ahead, some of them out of date.
+    /// The buffer of the rows that were encoded ahead. It may contain outdated versions.
     encoded_rows: Vec<u8>,
+    /// When the open window received its first change.
     dirty_since: Option<Instant>,
+    /// The size of the new bodies and history records in the open window.
     bytes: usize,
-    /// Bodies of new jobs that were gone when a window closed with the entry that ended them.
+    /// The bodies of jobs that were created in the last window and deleted by the entry that closed it. They are not
+    /// written, but are kept until the next entry so that replies can still pin them.
     just_deleted_bodies: JobMap<Bytes>,
-    /// Jobs that are gone, with a note on disk that their body is still there.
+    /// The deleted jobs whose bodies are still stored, each with an orphan marker.
     orphans: BTreeSet<JobId>,
     persisted: PersistedIds,
     records: Vec<PendingRecord>,
 }
 
-/// What the disk has, or will have once the closed windows are written: the rest need not be
-/// deleted there.
+/// Describes which rows may exist in RocksDB once the closed windows are written. Any other row was created within the
+/// open window, so removing it needs no deletion.
 #[derive(Default)]
 pub(super) struct PersistedIds {
-    /// Tubes below this one may be there.
+    /// Only tubes with a lower ID may be stored.
     pub(super) next_tube: u64,
-    /// And what is special about jobs below this one.
+    /// Only jobs with a lower ID may have stored attributes.
     pub(super) next_job: u64,
-    /// And lanes and segments below this number.
+    /// Only message groups and history segments with a lower number may be stored.
     pub(super) next_sequence: u64,
-    /// Parked reserves that are there.
+    /// The sessions that have a stored blocked reserve.
     pub(super) blocked_reserves: BTreeSet<SessionId>,
 }
 
-/// A job that a window has to look at.
+/// A job that has changed in the open window.
 #[derive(Default)]
 struct DirtyJob {
-    /// The body, if the job is new in this window.
+    /// The body, if the job was created in this window.
     body: Option<Bytes>,
-    /// Its row as it is now, if it was encoded since its last change: where it lies in
-    /// [`Front::text`], or that it is gone.
+    /// `None` if the row has not been encoded since its last change. Otherwise its range in [`DirtySet::encoded_rows`],
+    /// or `Some(None)` if the job is deleted.
     row: Option<Option<Range<usize>>>,
-    /// Whether it stands in [`Front::ahead`].
+    /// Whether the job is in [`DirtySet::unencoded_jobs`].
     is_queued: bool,
 }
 
-/// Jobs that may wait to be encoded when the window is closed: about a millisecond of work, for
-/// which apply stands still. What is more is encoded ahead, a little with each entry.
+/// The number of jobs that may be left to encode when the window is closed, which blocks `apply` for about a
+/// millisecond. Jobs beyond this number are encoded ahead, a few after each entry.
 const UNENCODED_JOBS_TARGET: usize = 1_000;
-/// Jobs that an entry encodes ahead beside as many as it has changed.
+/// After an entry, at most its number of changes plus this many jobs are encoded ahead, so that the backlog shrinks.
 const EXTRA_ENCODES_PER_ENTRY: usize = 16;
 
-/// What a row weighs beside its body when a window is measured. More than it is: closing a window
-/// reads all its rows from the machine at once, and apply stands still meanwhile (about 1 µs each).
+/// The size that a changed row counts toward the window's limit, without its body. It exceeds the real size in order to
+/// limit the number of rows, because encoding each one blocks `apply` for about 1 µs.
 const ROW_COST_BYTES: usize = 512;
 
-/// Bytes of a row, for the first guess of how many all will be.
+/// The typical size of an encoded row, for reserving buffer space.
 const ENCODED_ROW_BYTES: usize = 48;
 
 impl DirtySet {
-    /// Nothing is dirty; the disk is at `applied`.
+    /// Returns an empty set for a stored state that is at `applied`.
     pub(super) fn new(
         applied: Option<Position>,
         membership: Membership,
@@ -100,7 +111,8 @@ impl DirtySet {
         }
     }
 
-    /// After an entry: `changes` have happened. Takes the records out of them. `cached` finds bodies of written windows.
+    /// Records the changes of the entry at `applied`, and moves the bodies and history records out of `changes`.
+    /// `cached_body` looks up the bodies of windows that are already written.
     pub(super) fn record(
         &mut self,
         applied: Position,
@@ -153,10 +165,11 @@ impl DirtySet {
         }
     }
 
-    /// Encodes rows ahead of the closing, so that many jobs that change together (fall due, are
-    /// kicked, are put) do not make apply stand still for all of them at once. Those first that
-    /// changed first: they are the likeliest to stay as they are. To be called after an entry with so
-    /// many changes; `machine` is exactly at [`Self::applied`].
+    /// Encodes the rows of some changed jobs before the window is closed, so that a mass put, kick or expiry does not
+    /// block `apply` for all its jobs at once. The jobs that changed first are encoded first, because they are the
+    /// least likely to change again.
+    ///
+    /// `changes` is the number of changes in the latest entry, and `machine` must be at [`Self::applied`].
     pub(super) fn encode_ahead(&mut self, machine: &Machine, changes: usize) {
         for _ in 0..changes + EXTRA_ENCODES_PER_ENTRY {
             if self.unencoded_jobs.len() <= UNENCODED_JOBS_TARGET {
@@ -176,7 +189,7 @@ impl DirtySet {
         }
     }
 
-    /// About how many bytes the next window will be.
+    /// Returns the size that the open window counts toward its limit.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.encoded_rows.len() + (self.jobs.len() + self.rows.len()) * ROW_COST_BYTES
     }
@@ -185,25 +198,27 @@ impl DirtySet {
         !self.records.is_empty()
     }
 
-    /// Since when there is something to write; `None` if there is nothing.
+    /// Returns when the open window received its first change, or `None` if it has none.
     pub(super) fn dirty_since(&self) -> Option<Instant> {
         self.dirty_since
     }
 
-    /// Whether the state on disk (or on its way there) is older than what is applied.
+    /// Whether any entry was applied after the last window was closed, even one that changed no row.
     pub(super) fn has_unclosed_entries(&self) -> bool {
         self.applied != self.last_closed
     }
 
-    /// The body of `job`, if it is new here or was gone a moment ago.
+    /// Returns the body of `job` if the job was created in the open window, or is in [`Self::just_deleted_bodies`].
     pub(super) fn body(&self, job: JobId) -> Option<Bytes> {
         let dirty = self.jobs.get(&job).and_then(|dirty| dirty.body.clone());
         dirty.or_else(|| self.just_deleted_bodies.get(&job).cloned())
     }
 
-    /// Closes the window: `machine` is exactly at [`Self::applied`], `latest` are the changes of
-    /// the last entry. `is_owed` tells whose body is owed to a connection. `None` if nothing was
-    /// ever applied. Second: how many jobs came and went unseen.
+    /// Closes the open window. Returns it with the number of jobs that were created and deleted within it, or `None` if
+    /// no entry was ever applied.
+    ///
+    /// `machine` must be at [`Self::applied`]. `latest_changes` are those of the last entry if its replies have yet to
+    /// pin their bodies, and empty otherwise.
     pub(super) fn close_window(
         &mut self,
         machine: &Machine,
@@ -232,11 +247,11 @@ impl DirtySet {
         }
         self.unencoded_jobs.clear();
         let mut encoded_rows = std::mem::take(&mut self.encoded_rows);
-        // A row of a job is hardly ever longer.
+        // This is only an estimate, and the buffer grows if necessary.
         encoded_rows.reserve(
             (self.rows.len() + self.jobs.len().min(2 * UNENCODED_JOBS_TARGET)) * ENCODED_ROW_BYTES,
         );
-        // Time and counters move with every entry; one row in every window keeps that simple.
+        // Cluster time and the counters change with almost every entry, so every window simply includes the meta row.
         self.rows.insert(Key::Meta);
 
         let mut window = WriteWindow {
@@ -279,7 +294,7 @@ impl DirtySet {
             self.persisted.next_sequence = meta.next_sequence;
         }
         let mut short_lived = 0;
-        // As many will come again.
+        // The next window is likely to have as many jobs.
         let next_jobs = JobMap::with_capacity_and_hasher(self.jobs.len(), Default::default());
         for (job, dirty) in std::mem::replace(&mut self.jobs, next_jobs) {
             let key = Key::Job(job);
@@ -294,12 +309,14 @@ impl DirtySet {
                         window.bodies.push((job, body));
                     }
                 }
+                // The job was created and deleted within this window, so RocksDB never sees it.
                 (None, Some(body)) => {
                     short_lived += 1;
                     if just_changed.contains(&job) {
                         self.just_deleted_bodies.insert(job, body);
                     }
                 }
+                // The job was created in an earlier window and is now deleted.
                 (None, None) => {
                     window.rows.push((key, None));
                     if just_changed.contains(&job) || is_pinned(job) {
@@ -323,7 +340,8 @@ impl DirtySet {
 }
 
 impl PersistedIds {
-    /// Whether the disk has to be told that the row of `key` `is_there` or not.
+    /// Whether the window must put or delete the row for `key`, given whether that row `exists` now. Also updates the
+    /// set of stored blocked reserves.
     fn needs_write(&mut self, key: Key, exists: bool) -> bool {
         match key {
             Key::Tube(tube) => exists || tube.0 < self.next_tube,
@@ -349,8 +367,8 @@ impl PersistedIds {
     }
 }
 
-/// Job ids are small consecutive numbers: spreading them is all that a hash has to do, and nobody
-/// outside can choose them.
+/// A map with a cheap hash function. Job IDs are consecutive numbers that clients cannot choose, so it needs no
+/// protection against crafted keys.
 type JobMap<V> = HashMap<JobId, V, BuildHasherDefault<JobIdHasher>>;
 
 #[derive(Default)]
@@ -368,7 +386,7 @@ impl Hasher for JobIdHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        // Fibonacci hashing, then the high half down where the table looks.
+        // This is Fibonacci hashing. The high half is folded into the low bits, which select the bucket.
         let hash = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = hash ^ (hash >> 32);
     }

@@ -1,3 +1,9 @@
+//! One RocksDB database with a stored state: opening it, writing windows to it, and flushing it.
+//!
+//! Writes bypass RocksDB's write-ahead log, because the Raft log already serves that purpose. Each window is one
+//! `WriteBatch`, and flushes are atomic across all column families. Whenever RocksDB flushes, the rows in its files are
+//! therefore those at the end of some window.
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,27 +40,27 @@ use crate::options::StateOptions;
 use crate::rocks::{self, BackgroundError};
 use crate::rocksdb_manifest;
 
-/// Tables and blob files that the state keeps open. While a snapshot is installed there are two
-/// states, and all of them have to do with what clients leave (1,024 descriptors).
+/// The maximum number of table and blob files that a generation keeps open. Two generations are open during an install,
+/// and both must fit in the 1,024 file descriptors that the node sets aside for uses other than client connections.
 const OPEN_FILES_MAX: i32 = 384;
 
-/// One RocksDB instance with a state in it. Installing a snapshot makes a new one; the old one's
-/// files go when the last reader has let go of it.
+/// One RocksDB database, in `state/<number>/`. Installing a snapshot creates the next generation. The old one is then
+/// retired, and its files are deleted when its last reader drops it.
 pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) history_options: Options,
-    /// Held to flush, and exclusively to add a family. RocksDB chooses the families of a flush before it stops writes,
-    /// so it could otherwise make a window durable without its history.
+    /// Held shared during a flush, and exclusively while a family is created. RocksDB chooses the families of a flush
+    /// before it stops writes, so it could otherwise make a window durable without its history.
     pub(super) family_list_lock: RwLock<()>,
     background_error: BackgroundError,
     number: u64,
-    /// The share of files with bodies that compactions rewrite, as RocksDB was told.
+    /// The value of `blob_garbage_collection_age_cutoff` that RocksDB currently uses.
     gc_age_cutoff: Mutex<String>,
-    // Dropped after the instance, in this order.
+    // This field must follow `db`, so that the database is closed before its directory is deleted.
     dir_guard: DirGuard,
 }
 
-/// Removes the folder, if nobody wants it any more.
+/// Deletes a generation's directory on drop, if the generation was retired.
 struct DirGuard {
     path: PathBuf,
     obsolete: AtomicBool,
@@ -65,18 +71,19 @@ impl Drop for DirGuard {
         if self.obsolete.load(Ordering::Relaxed)
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            // The next start removes it.
+            // The next start removes the directory.
             tracing::warn!(path = %self.path.display(), %error, "cannot remove an old state");
         }
     }
 }
 
 impl Generation {
-    /// Opens or creates the state in `path`.
+    /// Opens the database in `path`, or creates it for generation 1. It deletes orphaned bodies, and history segments
+    /// that are ahead of the state.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if the files are damaged; else what the disk said.
+    /// `InvalidData` if files are damaged or missing.
     pub(crate) fn open(path: &Path, number: u64, options: &StateOptions) -> io::Result<Self> {
         rocksdb_manifest::check_and_repair(path)?;
         let exists = path.join("CURRENT").exists();
@@ -89,8 +96,8 @@ impl Generation {
         db_options.create_if_missing(!exists);
         db_options.set_max_background_jobs(3);
         db_options.set_max_open_files(OPEN_FILES_MAX);
-        // The write-ahead log is off, so a flush of one family alone would leave a state that
-        // never was.
+        // Without a write-ahead log, flushing only one family would leave the families at different applied indexes
+        // after a crash.
         db_options.set_atomic_flush(true);
         let mut families = family_options(options);
         let history_options = history_options(options);
@@ -125,21 +132,17 @@ impl Generation {
         self.number
     }
 
-    /// The folder goes as soon as nobody reads in it any more.
+    /// Marks the generation as replaced, so that its directory is deleted when the last reference is dropped.
     pub(crate) fn retire(&self) {
         self.dir_guard.obsolete.store(true, Ordering::Relaxed);
     }
 
-    /// Which entry the state is at, and the membership then.
+    /// Returns the applied position of the last written window, and the membership at that position.
     pub(crate) fn position(&self) -> io::Result<(Option<Position>, Membership)> {
         read_position(&self.db)
     }
 
-    /// What windows need not delete because it was never here.
-    ///
-    /// # Errors
-    ///
-    /// As [`Generation::load`].
+    /// Reads which rows may be stored, so that windows can omit the deletion of other rows.
     pub(super) fn persisted_ids(&self) -> io::Result<PersistedIds> {
         let mut ids = PersistedIds::default();
         let meta = &rocks::family(&self.db, META_CF)?;
@@ -163,29 +166,26 @@ impl Generation {
         Ok(ids)
     }
 
-    /// Reads everything but the bodies, about 1 µs a job.
+    /// Loads the state machine, which takes about 1 µs per job. Bodies are not read.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if it is no state; else what the disk said.
+    /// `InvalidData` if a row is invalid or the digest does not match.
     pub(crate) fn load(&self) -> io::Result<LoadedState> {
         load_state(&self.db)
     }
 
-    /// Writes a window as one batch. It is durable with the next flush.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Writes a window's history records, and then the rest of the window as one atomic batch. It becomes durable with
+    /// the next flush.
     pub(crate) fn write(&self, window: &WriteWindow) -> io::Result<()> {
         self.write_records(&window.records)?;
         let meta = &rocks::family(&self.db, META_CF)?;
         let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let mut batch = WriteBatch::with_capacity_bytes(window.bytes);
-        // In the order of the keys the disk finds one beside the other.
+        // RocksDB inserts keys faster in sorted order.
         let mut rows: Vec<_> = window.rows.iter().collect();
         rows.sort_unstable_by_key(|(key, _)| *key);
-        // Looked up once for the rows of one family, which stand together.
+        // Sorting also groups most rows by family, so the handle is looked up only when the family changes.
         let mut family = (META_CF, meta.clone());
         for (key, row) in rows {
             let (family_name, db_key) = locate_row(*key);
@@ -231,11 +231,7 @@ impl Generation {
             .map_err(rocks::io_error)
     }
 
-    /// Makes everything written before durable; blocks until it is.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said, now or in the background before.
+    /// Makes all written windows durable, and blocks until they are. It also reports an earlier background error.
     pub(crate) fn flush(&self) -> io::Result<()> {
         let _family_list = self.family_list_lock.read();
         let families: Vec<_> = self.families().collect();
@@ -253,7 +249,7 @@ impl Generation {
         names.filter_map(|name| self.db.cf_handle(name))
     }
 
-    /// Tells compactions how many of the oldest files with bodies they may rewrite to get rid of dead ones.
+    /// Sets how many of the oldest blob files compactions may rewrite to remove deleted bodies.
     fn update_blob_gc(&self) -> io::Result<()> {
         let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let read_property = |property: &str| {
@@ -280,25 +276,25 @@ impl Generation {
         Ok(())
     }
 
-    /// `Err` if a flush or compaction failed behind our back.
+    /// Returns an error if a background flush or compaction has failed.
     pub(crate) fn check_health(&self) -> io::Result<()> {
         rocks::check_health(&self.db, &self.background_error)
     }
 
-    /// The state as it is now, whatever is written meanwhile.
+    /// Returns a consistent view of the current state, which later writes do not affect.
     pub(super) fn read_view(&self) -> ReadView<'_> {
         ReadView::new(&self.db)
     }
 
-    /// The body of `job`, if it is there.
+    /// Reads the body of `job`, or returns `None` if it is not stored. Empty bodies are never stored.
     pub(crate) fn body(&self, job: JobId) -> io::Result<Option<Bytes>> {
         let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let found = self.db.get_cf(bodies, job.0.to_be_bytes());
         Ok(found.map_err(rocks::io_error)?.map(Bytes::from))
     }
 
-    /// Hard links of all files into the new folder `path`, consistent and durable, with all that
-    /// was written before.
+    /// Creates a RocksDB checkpoint in the new directory `path`. It is durable, includes all windows written so far,
+    /// and hard-links the table and blob files.
     pub(crate) fn checkpoint(&self, path: &Path) -> io::Result<()> {
         let _family_list = self.family_list_lock.read();
         Checkpoint::new(&self.db)
@@ -306,7 +302,7 @@ impl Generation {
             .map_err(rocks::io_error)
     }
 
-    /// Bytes on disk and in memtables, about.
+    /// Returns the approximate size of the state in table files, blob files and memtables.
     pub(crate) fn bytes(&self) -> u64 {
         self.sum_properties(&[
             "rocksdb.live-sst-files-size",
@@ -323,12 +319,12 @@ impl Generation {
         self.families().map(family_sum).sum()
     }
 
-    /// Bytes of the tables on disk: what compactions copy.
+    /// Returns the size of the table files, which is the data that compactions normally copy.
     pub(crate) fn table_bytes(&self) -> u64 {
         self.sum_properties(&["rocksdb.total-sst-files-size"])
     }
 
-    /// Gives room of deleted rows back: for a disk that is nearly full.
+    /// Compacts all column families to free the space of deleted rows. This is for a disk that is nearly full.
     pub(crate) fn compact(&self) -> io::Result<()> {
         self.update_blob_gc()?;
         let _family_list = self.family_list_lock.read();
@@ -339,13 +335,14 @@ impl Generation {
         Ok(())
     }
 
-    /// As a newer version does.
+    /// Stores a raw row, to simulate a kind of row that only a newer version knows.
     #[cfg(test)]
     pub(crate) fn put_in_default_family(&self, name: &[u8], row: &[u8]) {
         self.db.put_opt(name, row, &without_wal()).unwrap();
     }
 
-    /// Bodies that were owed when the process ended, and whose job was gone.
+    /// Deletes the bodies that have an orphan marker, along with the markers. Their jobs are deleted, and their pins
+    /// belonged to an earlier process or another node.
     fn delete_orphaned_bodies(&self) -> io::Result<()> {
         let meta = &rocks::family(&self.db, META_CF)?;
         let bodies = &rocks::family(&self.db, BODIES_CF)?;
@@ -370,14 +367,14 @@ impl Generation {
     }
 }
 
-/// Without a write-ahead log: durable with the next flush.
+/// Returns options that bypass RocksDB's write-ahead log, so that a write becomes durable only with the next flush.
 pub(super) fn without_wal() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.disable_wal(true);
     options
 }
 
-/// Whether there is anything in `path` that a state has written once.
+/// Whether `path` contains a table file, which shows that a database has existed there.
 fn has_tables(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -1,4 +1,9 @@
-//! Message history on disk (docs/adr/0019).
+//! Stores and reads message history (ADR 0019).
+//!
+//! `apply` emits history records but never reads them. They travel with their write window, and the writer stores them
+//! in a column family of their own just before that window. Records are grouped into *history segments*, which are
+//! unrelated to the log's segment files; each is a key range and is deleted as a whole. A read first waits until the
+//! records that were applied before it are written.
 
 use std::io;
 use std::ops::Range;
@@ -15,40 +20,45 @@ use super::generation::{Generation, without_wal};
 use super::schema::HISTORY_CF;
 use crate::{codec, rocks};
 
-/// Records are written in batches of this size, so that the bodies of a window are never all in memory.
+/// Records are written in batches of about this size, so that the bodies that they copy are never all in memory at
+/// once.
 const BATCH_BYTES: usize = 1024 * 1024;
 
-/// The most windows that reads add to those that wait for the writer. Otherwise they would defeat its backpressure.
+/// How many windows history reads may add to the queue beyond its normal limit. Without a bound, they would defeat the
+/// backpressure on `apply`.
 const READ_WINDOWS_MAX: usize = 8;
 
-/// A record that is not written yet.
+/// A history record that has not been written yet.
 pub(crate) struct PendingRecord {
     pub(super) segment_record: Box<SegmentRecord>,
-    /// The body to keep, if it was in memory. Otherwise it is on disk until this record's window is written.
+    /// The body to store with the record, if it was in memory. Otherwise the writer reads it from RocksDB, where it
+    /// remains at least until this record's window is written.
     pub(super) body: Option<Bytes>,
 }
 
 impl PendingRecord {
-    /// The length of the body that the record keeps; 0 if it keeps none.
+    /// Returns the length of the body that is stored with the record, or 0 if there is none.
     pub(super) fn body_bytes(&self) -> usize {
         let exit = self.segment_record.record.exit.as_ref();
         exit.filter(|exit| exit.keeps_body)
             .map_or(0, |exit| exit.body_bytes as usize)
     }
 
-    /// About how much is written for it.
+    /// Returns an estimate of the record's size on disk.
     pub(super) fn bytes(&self) -> usize {
         self.body_bytes() + 128
     }
 }
 
 impl Generation {
-    /// Writes records ahead of their window. If a flush separates the two, replay writes the same records again.
+    /// Writes history records, before their window is written. If a crash preserves only the records, replaying the log
+    /// writes the same ones again.
     pub(super) fn write_records(&self, records: &[PendingRecord]) -> io::Result<()> {
         if records.is_empty() {
             return Ok(());
         }
-        // An earlier release takes an unknown family for damage, so it is created only at feature level 3.
+        // Earlier releases treat an unknown column family as damage. It is therefore created only with the first
+        // record, which requires feature level 3.
         if self.db.cf_handle(HISTORY_CF).is_none() {
             let _family_list = self.family_list_lock.write();
             let created = self.db.create_cf(HISTORY_CF, &self.history_options);
@@ -93,7 +103,8 @@ impl Generation {
         }
     }
 
-    /// Deletes segments whose records were flushed ahead of the state. Replay writes those again that are still wanted.
+    /// Deletes the history segments that the stored state does not know yet, because their records were flushed without
+    /// their window. Replaying the log recreates those that are still needed.
     pub(super) fn delete_segments_ahead_of_state(&self) -> io::Result<()> {
         let Some(family) = self.db.cf_handle(HISTORY_CF) else {
             return Ok(());
@@ -124,13 +135,15 @@ impl Generation {
     }
 }
 
-/// Reads the records of one generation.
+/// Reads the message history of one generation.
 pub(super) struct StoredHistory {
     context: Arc<StateContext>,
     generation: Arc<Generation>,
-    /// The last window with records and its epoch, if that was not written yet.
+    /// The applied index of the last queued window that has records, and the install count. A scan first waits until
+    /// that window is written.
     pending_window: Option<(u64, u64)>,
-    /// Some records are in a window that could not be closed.
+    /// The open window has records but could not be closed, because the queue is full. A scan would miss them, so it
+    /// fails.
     is_incomplete: bool,
 }
 
@@ -139,7 +152,7 @@ impl StoredHistory {
         let mut dirty = context.dirty.lock();
         let has_capacity = context.queue.lock().windows.len()
             < context.options.queued_windows_max + READ_WINDOWS_MAX;
-        // An idle cluster would never close this window.
+        // Only an entry normally closes a window, so on an idle cluster these records would never be written.
         if dirty.has_records() && has_capacity {
             context.close_window(&mut dirty, machine, &[]);
         }

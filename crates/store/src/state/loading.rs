@@ -1,4 +1,4 @@
-//! Reads a whole state from its files.
+//! Loads the state machine from a RocksDB database, and verifies its digest.
 
 use std::io;
 use std::path::Path;
@@ -14,20 +14,19 @@ use super::schema::{
 use crate::codec;
 use crate::rocks;
 
-/// And those of one that is only looked through.
+/// The maximum number of open files for a database that is only inspected, such as a snapshot.
 const READ_ONLY_OPEN_FILES_MAX: i32 = 64;
 
-/// Reads the state in the folder `path` as a node that starts with it would, without changing
-/// anything there. Bodies are not read.
+/// Checks that the state in the directory `path` can be loaded, without modifying it. Bodies and history are not read.
 ///
 /// # Errors
 ///
-/// `InvalidData` if that is no state; else what the disk said.
+/// `InvalidData` if the state is damaged.
 pub(crate) fn verify_state(path: &Path) -> io::Result<()> {
     load_state(&open_read_only(path)?).map(drop)
 }
 
-/// As [`look_through`], with a look at the process at its end.
+/// Like [`verify_state`], but calls `inspect` while the database is still open.
 #[cfg(test)]
 pub(crate) fn verify_state_and_inspect<T>(
     path: &Path,
@@ -38,11 +37,11 @@ pub(crate) fn verify_state_and_inspect<T>(
     Ok(inspect())
 }
 
-/// Which entry the state in the folder `path` is at, without changing anything there.
+/// Returns the applied position and the membership of the state in the directory `path`, without modifying it.
 ///
 /// # Errors
 ///
-/// `InvalidData` if that is no state or it has no position; else what the disk said.
+/// `InvalidData` if the state is damaged or has no applied position.
 pub(crate) fn read_position_at(path: &Path) -> io::Result<(Position, Membership)> {
     let (applied, membership) = read_position(&open_read_only(path)?)?;
     let applied = applied.ok_or_else(|| codec::invalid_data("the state has no log position"))?;
@@ -51,7 +50,7 @@ pub(crate) fn read_position_at(path: &Path) -> io::Result<(Position, Membership)
 
 fn open_read_only(path: &Path) -> io::Result<DB> {
     let (mut db_options, _) = rocks::instance_options();
-    // Else all tables are opened at once, and a large state has more than a process may open.
+    // By default RocksDB opens all tables at once, and a large state would exceed the process's limit of open files.
     db_options.set_max_open_files(READ_ONLY_OPEN_FILES_MAX);
     DB::open_cf_for_read_only(&db_options, path, FAMILIES, false).map_err(rocks::open_error)
 }
@@ -69,7 +68,7 @@ pub(super) fn load_state(db: &DB) -> io::Result<LoadedState> {
     let meta = &rocks::family(db, META_CF)?;
     if let Some(row) = db.get_cf(meta, META_ROW_KEY).map_err(rocks::io_error)? {
         let row = decode_row(&row).map_err(codec::invalid_data)?;
-        // Of a newer level the digest would be another one, and look like damage.
+        // Check the level first, because the digest of a newer level would differ and look like damage.
         if let Row::Meta(meta) = &row {
             UnsupportedLevelError::check(meta.feature_level)?;
         }
@@ -88,7 +87,7 @@ pub(super) fn load_state(db: &DB) -> io::Result<LoadedState> {
             let (_, row) = item.map_err(rocks::io_error)?;
             decode_row(&row).map_err(codec::invalid_data)
         }));
-    // The machine takes rows, not errors: the first error ends them and is looked at after.
+    // `Machine::load` takes an infallible iterator, so the first error ends the iteration and is checked afterwards.
     let mut first_error = None;
     let machine =
         Machine::load(rows.map_while(|row| row.map_err(|error| first_error = Some(error)).ok()));
@@ -96,7 +95,7 @@ pub(super) fn load_state(db: &DB) -> io::Result<LoadedState> {
         return Err(error);
     }
     let machine = machine.map_err(|load_error| codec::invalid_data(load_error.0))?;
-    // One that an older version wrote has none.
+    // A state that an older version wrote has no digest.
     if let Some(digest) = db.get_cf(meta, DIGEST_KEY).map_err(rocks::io_error)?
         && digest != machine.digest().to_be_bytes()
     {

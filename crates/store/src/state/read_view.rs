@@ -1,3 +1,5 @@
+//! A consistent view of the stored state, from which a backup reads its rows.
+
 use std::io;
 use std::iter::Peekable;
 
@@ -11,8 +13,8 @@ use super::schema::{
 use crate::codec;
 use crate::rocks;
 
-/// The state on disk as it was at one moment, and so of one applied index. What is written later
-/// does not show; what is deleted later stays on disk until this is dropped.
+/// The stored state at one applied index, backed by a RocksDB snapshot. Later writes are not visible, and data that is
+/// deleted later stays on disk until the view is dropped.
 pub(super) struct ReadView<'a> {
     db: &'a DB,
     db_snapshot: Snapshot<'a>,
@@ -33,7 +35,7 @@ impl<'a> ReadView<'a> {
         Ok(value.map(Bytes::from))
     }
 
-    /// Which entry the state is at.
+    /// Returns the applied position of the state in this view.
     pub(super) fn position(&self) -> io::Result<Position> {
         let position = self.get_meta(APPLIED_KEY)?;
         codec::decode_position(
@@ -41,21 +43,21 @@ impl<'a> ReadView<'a> {
         )
     }
 
-    /// Its digest; `None` of a state that an older version wrote.
+    /// Returns the state's digest, or `None` if an older version wrote the state.
     pub(super) fn digest(&self) -> io::Result<Option<u64>> {
         let digest = self.get_meta(DIGEST_KEY)?;
         let number = digest.map(|digest| digest[..].try_into().map(u64::from_be_bytes));
         number.transpose().map_err(codec::invalid_data)
     }
 
-    /// The row of counters, as it lies there.
+    /// Returns the encoded meta row.
     pub(super) fn meta_row(&self) -> io::Result<Bytes> {
         let row = self.get_meta(META_ROW_KEY)?;
         row.ok_or_else(|| codec::invalid_data("the state has no counters"))
     }
 
-    /// All other rows as they lie there, whether this version knows their kind or not; those of jobs
-    /// with their bodies.
+    /// Returns all encoded rows except the meta row, including kinds that this version does not know. The jobs come
+    /// last, and only they have a body.
     pub(super) fn rows(
         &self,
     ) -> io::Result<impl Iterator<Item = io::Result<(Bytes, Option<Bytes>)>> + use<'_, 'a>> {
@@ -83,7 +85,7 @@ impl<'a> ReadView<'a> {
     }
 }
 
-/// Jobs and bodies, which lie in the same order under the same names.
+/// Joins jobs with their bodies. Both column families use the job ID as the key, so one pass over each is enough.
 struct JobsWithBodies<'a> {
     jobs: DBIterator<'a>,
     bodies: Peekable<DBIterator<'a>>,
@@ -91,7 +93,7 @@ struct JobsWithBodies<'a> {
 
 impl JobsWithBodies<'_> {
     fn body_of(&mut self, job: &[u8]) -> io::Result<Bytes> {
-        // Those of jobs that are gone may still be owed to somebody.
+        // Skip orphaned bodies, whose jobs are deleted. A job with an empty body has no entry.
         let is_at_or_before = |item: &Result<(Box<[u8]>, _), _>| match item {
             Ok((key, _)) => **key <= *job,
             Err(_) => true,

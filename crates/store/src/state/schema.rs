@@ -1,4 +1,7 @@
-//! What lies in a generation's files under which name.
+//! The RocksDB schema: column families, keys and options. All names and key encodings are part of the disk format.
+//!
+//! Each row of the state machine is one key with a protobuf value. Bodies are stored separately under their job's ID,
+//! so a change to a job does not rewrite its body.
 
 use std::ops::Range;
 
@@ -9,18 +12,18 @@ use trellis_types::JobId;
 
 use crate::options::StateOptions;
 
-/// Small things: applied index, membership, the machine's one row of counters, orphans.
+/// The applied position, the membership, the digest, the state machine's meta row, and the markers of orphaned bodies.
 pub(super) const META_CF: &str = "meta";
 pub(super) const TUBES_CF: &str = "tubes";
 pub(super) const JOBS_CF: &str = "jobs";
 pub(super) const BODIES_CF: &str = "bodies";
 pub(super) const INCARNATIONS_CF: &str = "origins";
 pub(super) const BLOCKED_RESERVES_CF: &str = "waits";
-/// What only managed queues have. Every folder has this family, also those of versions that don't know
-/// queues: a new one could not be opened by such a node, which gets a snapshot while a cluster is upgraded.
+/// The rows of managed queues, and other rows that were added after feature level 1. They use RocksDB's default family,
+/// which every version has. During an upgrade, an older node could not open a snapshot with a new family (design 16.7).
 pub(super) const QUEUES_CF: &str = "default";
 
-/// Message history. It exists only once a record has been written, and is not among [`FAMILIES`].
+/// The message history. This family exists only once a record has been written, and is not in [`FAMILIES`].
 pub(super) const HISTORY_CF: &str = "archive";
 
 pub(super) const FAMILIES: [&str; 7] = [
@@ -33,7 +36,7 @@ pub(super) const FAMILIES: [&str; 7] = [
     QUEUES_CF,
 ];
 
-/// Families whose rows are all the machine is made of, beside the one in `META`.
+/// The families that hold the state machine's rows, apart from the meta row in [`META_CF`].
 pub(super) const ROW_FAMILIES: [&str; 5] = [
     TUBES_CF,
     INCARNATIONS_CF,
@@ -48,13 +51,14 @@ pub(super) const MEMBERSHIP_KEY: &[u8] = b"membership";
 
 pub(super) const META_ROW_KEY: &[u8] = b"machine";
 
-/// The machine's digest at the applied index: what is loaded has the same, or is not what was
-/// written (a write that the disk lost or put elsewhere has a good checksum, fault 36).
+/// The key of the state machine's digest at the applied index, which is verified on loading. Checksums alone cannot
+/// detect a write that the disk lost or misdirected (fault 36).
 pub(super) const DIGEST_KEY: &[u8] = b"digest";
 
+/// The key prefix of the markers for bodies whose job is deleted, but which may still be pinned.
 pub(super) const ORPHAN_PREFIX: &[u8] = b"orphan/";
 
-/// The bytes under which a row lies.
+/// A RocksDB key that needs no allocation.
 pub(super) enum DbKey {
     Literal(&'static [u8]),
     Numbers { bytes: [u8; 32], len: usize },
@@ -65,7 +69,7 @@ impl DbKey {
         Self::Literal(name)
     }
 
-    /// Up to four numbers, so that their order is that of the keys.
+    /// Encodes up to four numbers in big-endian order, so that the keys sort like the numbers.
     pub(super) fn numbers(numbers: &[u64]) -> Self {
         let mut bytes = [0; 32];
         for (chunk, number) in bytes.chunks_exact_mut(8).zip(numbers) {
@@ -87,7 +91,7 @@ impl AsRef<[u8]> for DbKey {
     }
 }
 
-/// In which family the row of a key lies, and under which name.
+/// Returns the column family and the RocksDB key of a row.
 pub(super) fn locate_row(key: Key) -> (&'static str, DbKey) {
     match key {
         Key::Meta => (META_CF, DbKey::literal(META_ROW_KEY)),
@@ -103,7 +107,7 @@ pub(super) fn locate_row(key: Key) -> (&'static str, DbKey) {
             ];
             (BLOCKED_RESERVES_CF, DbKey::numbers(&parts))
         }
-        // The kind stands first. Its numbers are promises.
+        // In the shared family, the first number identifies the kind of row. These numbers must never change.
         Key::Queue(tube) => (QUEUES_CF, DbKey::numbers(&[1, tube.0])),
         Key::Counters(tube) => (QUEUES_CF, DbKey::numbers(&[2, tube.0])),
         Key::TimeSeries(tube, resolution) => {
@@ -171,7 +175,8 @@ pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescript
             family.set_min_blob_size(options.blob_bytes_min);
             family.set_blob_compression_type(DBCompressionType::Lz4);
             family.set_enable_blob_gc(true);
-            // Only files without a living body go, until there is much to collect: `Generation::flush`.
+            // At first, a blob file is deleted only when all its bodies are. `Generation::update_blob_gc` raises this
+            // value when there is much garbage.
             family.set_blob_gc_age_cutoff(0.0);
         }
         ColumnFamilyDescriptor::new(name, family)
@@ -179,7 +184,8 @@ pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescript
     FAMILIES.into_iter().map(family).collect()
 }
 
-/// History is written once and rarely read. Large blocks and no filters keep its indexes, which stay in memory, small.
+/// Returns the options of the history family, which is written once and rarely read. Large blocks and the lack of
+/// filters keep its indexes, which stay in memory, small.
 pub(super) fn history_options(options: &StateOptions) -> Options {
     let mut table = table_options();
     table.disable_cache();
@@ -195,8 +201,8 @@ pub(super) fn history_options(options: &StateOptions) -> Options {
     family
 }
 
-/// Appends the row of `key` to `text`, as it lies on disk; where it is there. `None` if there is no
-/// such row.
+/// Appends the encoded row for `key` to `buffer`, and returns its range there. Returns `None` if the state machine has
+/// no such row.
 pub(super) fn encode_row_into(
     machine: &Machine,
     key: Key,

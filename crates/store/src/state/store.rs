@@ -1,3 +1,6 @@
+//! Opens the stored state, and implements the `StateStore` trait through which consensus records entries and handles
+//! snapshots.
+
 use std::any::Any;
 use std::fs;
 use std::io;
@@ -31,27 +34,28 @@ use crate::options::StateOptions;
 use crate::snapshot::{IncomingSnapshot, SnapshotDir};
 use crate::watermarks::Watermarks;
 
-/// Bytes that stay free when a snapshot comes: the log goes on meanwhile.
+/// The space that must remain free after a snapshot is received, because the log keeps growing meanwhile. Small volumes
+/// use 1/64 of their size instead.
 const SNAPSHOT_HEADROOM_BYTES: u64 = 16 * 1024 * 1024;
 
-/// How far a thread that makes a snapshot stands back behind those who answer clients.
+/// The nice value of the thread that builds a snapshot, so that it yields the CPU to the threads that serve clients.
 const SNAPSHOT_NICE: i32 = 10;
 
-/// The machine's place on disk. Nothing waits for it but memory: changes are gathered in windows
-/// and written behind apply.
+/// The state machine's copy in RocksDB. Changes are collected into windows and written in the background, so `apply`
+/// normally waits for the disk only when too many windows are unwritten.
 pub struct RocksStateStore {
     pub(super) context: Arc<StateContext>,
-    /// Those of the present generation.
+    /// The writer and the flusher of the current generation. An install replaces them.
     threads: Arc<Mutex<Option<StateThreads>>>,
 }
 
 impl RocksStateStore {
-    /// Opens the state in `folder` with the snapshots in `snapshots`, and clears away what a crash
-    /// left half done. The log begins behind `purged`.
+    /// Opens the state in `dir` and the snapshots in `snapshots`, and removes what a crash left unfinished. `purged` is
+    /// the log's purge point.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if the files are damaged; else what the disk said.
+    /// `InvalidData` if files are damaged or missing.
     pub(crate) fn open(
         dir: &Path,
         snapshots: &Path,
@@ -64,7 +68,7 @@ impl RocksStateStore {
         fs::create_dir_all(dir)?;
         let current = match CurrentFile::read(dir)? {
             Some(current) => current,
-            // It is written before the first generation is made.
+            // `CURRENT` is written before the first generation is created, so it must exist if anything else does.
             None if !is_uninitialized(dir)? => {
                 return Err(codec::invalid_data("CURRENT is missing"));
             }
@@ -77,7 +81,7 @@ impl RocksStateStore {
                 first
             }
         };
-        // Of a quarantined node nothing is deleted.
+        // A quarantined node keeps its old generations for diagnosis.
         let is_quarantined = dir.parent().is_some_and(Quarantine::exists);
         if !is_quarantined && (current.generation == 1 || current.generation_path(dir).exists()) {
             remove_other_generations(dir, current)?;
@@ -86,10 +90,11 @@ impl RocksStateStore {
             Generation::open(&current.generation_path(dir), current.generation, &options)?;
         let (applied, membership) = generation.position()?;
         let persisted = generation.persisted_ids()?;
-        // Below that the log is purged, or will be at once: nobody could go on from an older one.
+        // The log is purged up to this index, or is about to be, so a follower could not continue from an older
+        // snapshot.
         let min_snapshot_index = purged.max(current.installed_index);
         let snapshots = SnapshotDir::open(snapshots, min_snapshot_index, failure.clone())?;
-        // `CURRENT` was durable before what it names was made.
+        // `CURRENT` is already durable, but the directories that were just created are not.
         data_dir::sync_dir(dir)?;
         if let Some(parent) = dir.parent() {
             data_dir::sync_dir(parent)?;
@@ -147,17 +152,18 @@ impl RocksStateStore {
         })
     }
 
-    /// The applied index that survives a power cut without the log: what a restart replays from.
+    /// Returns the applied index up to which the state is known to be flushed. A restart replays the log from there at
+    /// the earliest.
     pub fn durable_index(&self) -> Option<u64> {
         self.context.queue.lock().durable_index
     }
 
-    /// The applied index up to which windows are written.
+    /// Returns the applied index of the last window that was written to RocksDB, flushed or not.
     pub fn written_index(&self) -> Option<u64> {
         self.context.queue.lock().written_index
     }
 
-    /// How long the oldest closed window has been waiting to be written; `None` if none waits.
+    /// Returns how long ago the oldest unwritten window was closed, or `None` if all closed windows are written.
     pub fn oldest_window_age(&self) -> Option<Duration> {
         let queue = self.context.queue.lock();
         queue
@@ -166,18 +172,18 @@ impl RocksStateStore {
             .map(|(closed_at, _)| closed_at.elapsed())
     }
 
-    /// Bytes of bodies owed to connections now.
+    /// Returns the total size of the bodies that are currently pinned for replies.
     pub fn pinned_bytes(&self) -> u64 {
         u64::try_from(self.context.metrics.pinned_bytes.get()).unwrap_or(0)
     }
 
-    /// Bytes of the state on disk and in memtables, about.
+    /// Returns the approximate size of the state on disk and in memtables.
     pub fn bytes(&self) -> u64 {
         self.context.generation().bytes()
     }
 
-    /// Bytes that the disk will still have to take for what the mirror holds already: what is not
-    /// flushed yet, and what a compaction writes before it removes what it has read.
+    /// Estimates the additional disk space that the data already in the store will need. This covers the unflushed
+    /// windows, and the output that a compaction writes before it deletes its input.
     pub fn pending_disk_bytes(&self) -> u64 {
         let unflushed = {
             let queue = self.context.queue.lock();
@@ -188,30 +194,25 @@ impl RocksStateStore {
         unflushed + self.context.generation().table_bytes().min(compaction_max)
     }
 
-    /// Gives the room of deleted jobs back to the file system: for a node below its mark. Blocks
-    /// until it is done.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said; it is about to stop the node.
+    /// Returns the space of deleted jobs to the file system, and blocks until that is done. This is for a node that is
+    /// low on disk space.
     pub fn compact(&self) -> io::Result<()> {
-        // The newest snapshot holds on to files that the state has replaced: first to what there is,
-        // so that the compaction has room, then to what that leaves.
+        // The current snapshot has hard links to files that the state no longer uses. Rebuilding it first frees space
+        // for the compaction, and rebuilding it again releases the files that the compaction replaced.
         self.context.rebuild_snapshot()?;
         self.context.generation().compact()?;
         self.context.rebuild_snapshot()
     }
 
-    /// What the mirror tells the operator.
     pub fn metrics(&self) -> &StateMetrics {
         &self.context.metrics
     }
 }
 
-/// What stories look at and nobody else may.
+/// Accessors and controls for tests.
 #[cfg(test)]
 impl RocksStateStore {
-    /// Nothing is written or flushed any more, as if the process were gone.
+    /// Stops the writer and the flusher, as if the process had ended.
     pub(crate) fn halt(&self) {
         self.threads.lock().take();
     }
@@ -220,22 +221,22 @@ impl RocksStateStore {
         self.context.generation()
     }
 
-    /// Whether a snapshot is being made.
+    /// Whether a snapshot is being built or installed.
     pub(crate) fn is_building(&self) -> bool {
         self.context.snapshots.is_building()
     }
 
-    /// Makes durable what is written.
+    /// Makes the written windows durable.
     pub(crate) fn flush(&self) {
         self.context.flush(&self.context.generation()).unwrap();
     }
 
-    /// The body of `job` as the disk has it.
+    /// Reads the body of `job` from RocksDB, bypassing the windows and the cache.
     pub(crate) fn body_on_disk(&self, job: trellis_types::JobId) -> Option<bytes::Bytes> {
         self.context.generation().body(job).unwrap()
     }
 
-    /// Everything recorded is written.
+    /// Closes the open window, and blocks until all windows are written.
     pub(crate) fn write_all(&self, machine: &Machine) {
         let (index, install_count) = {
             let mut dirty = self.context.dirty.lock();
@@ -323,17 +324,17 @@ impl StateStore for RocksStateStore {
         context.failure.check()?;
         let (position, install_count) = context.close_pending_window(machine)?;
         Ok(async move {
-            // A thread of its own, because its priority can't be raised again.
+            // The build gets its own thread, because an unprivileged thread cannot raise its priority again.
             let (sender, built) = oneshot::channel();
             std::thread::Builder::new()
                 .name("snapshot".into())
                 .spawn(move || {
-                    // Where it may not be lowered the snapshot is made all the same.
+                    // If the priority cannot be lowered, the snapshot is built anyway.
                     let _ = rustix::process::nice(SNAPSHOT_NICE);
                     let built = context.build_snapshot(position, install_count);
-                    // Who has the answer may close the folder and open it again.
+                    // Release the database before replying, because the caller may then close and reopen the directory.
                     drop(context);
-                    // Whoever asked for it may be gone.
+                    // The caller may have stopped waiting.
                     let _ = sender.send(built);
                 })?;
             built.await.map_err(io::Error::other)?
@@ -385,7 +386,8 @@ impl StateStore for RocksStateStore {
         .boxed()
     }
 
-    /// The log tells the gate itself, and of truncations as well: what comes this way may be older.
+    /// Does nothing, because the log updates the watermarks directly, including on truncation. An index that arrives
+    /// here may be out of date.
     fn log_flushed(&self, _: u64) {}
 
     fn on_lost_commits(&self, reason: &str) {
@@ -395,8 +397,8 @@ impl StateStore for RocksStateStore {
     }
 }
 
-/// Whether nothing was ever made in `folder`. A first start that was killed may have left a pointer
-/// half written, which the next one writes anew.
+/// Whether no state was ever created in `dir`. An interrupted first start may have left a partial `CURRENT.new`, which
+/// is simply overwritten.
 fn is_uninitialized(dir: &Path) -> io::Result<bool> {
     for item in fs::read_dir(dir)? {
         if item?.file_name() != CurrentFile::TEMP_NAME {
@@ -406,8 +408,8 @@ fn is_uninitialized(dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Generations that are not pointed at: of an install that did not come to its end, or that the
-/// process ended before it had removed the old one.
+/// Removes the generations that `CURRENT` does not name. A crash leaves the new one of an unfinished install, or the
+/// old one of a finished install.
 fn remove_other_generations(dir: &Path, current: CurrentFile) -> io::Result<()> {
     for item in fs::read_dir(dir)? {
         let item = item?;

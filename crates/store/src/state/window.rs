@@ -1,3 +1,5 @@
+//! The unit in which changes are written to RocksDB.
+
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -7,36 +9,34 @@ use trellis_types::JobId;
 
 use super::history::PendingRecord;
 
-/// Everything that changed between two applied indexes, as it is at the second one. Written as one
-/// batch or not at all (design 10.1).
+/// All changes between two applied indexes, with the rows as they are at the later one. Apart from its history records,
+/// a window is written as one atomic batch (design 10.1).
 pub(crate) struct WriteWindow {
-    /// The state on disk is that of this entry once the window is written.
+    /// The position of the stored state once this window is written.
     pub(crate) applied: Position,
     pub(crate) membership: Membership,
-    /// The machine's digest at `applied`.
+    /// The state machine's digest at `applied`.
     pub(crate) digest: u64,
-    /// The rows as they are at `applied`, as parts of `text`; `None` is gone. In no order.
+    /// The changed keys, unsorted, each with the range of its row in `encoded_rows`. `None` deletes the row.
     pub(crate) rows: Vec<(Key, Option<Range<usize>>)>,
-    /// The bytes of all rows.
     pub(crate) encoded_rows: Vec<u8>,
-    /// Bodies of jobs that are new in this window, in the order of their ids. Readers look here
-    /// until it is written.
+    /// The non-empty bodies of the jobs that were created in this window, sorted by ID. Readers find them here until
+    /// the window is written.
     pub(crate) bodies: Vec<(JobId, Bytes)>,
-    /// Bodies that nobody will read any more.
+    /// The jobs whose bodies this window deletes.
     pub(crate) deleted_bodies: Vec<JobId>,
-    /// Jobs that are gone while their body may still be read: noted on disk, so that a restart
-    /// can drop the body.
+    /// The deleted jobs whose bodies may still be read. Each gets an orphan marker, so that a restart can delete the
+    /// body.
     pub(crate) new_orphans: Vec<JobId>,
-    /// Those of them whose body is dropped now.
+    /// The orphans of earlier windows whose markers this window deletes. They are also in `deleted_bodies`.
     pub(crate) deleted_orphans: Vec<JobId>,
-    /// Message history, in the order of recording.
+    /// The history records, in the order in which they were emitted.
     pub(crate) records: Vec<PendingRecord>,
-    /// About how many bytes all this is.
+    /// The approximate size of the window.
     pub(crate) bytes: usize,
 }
 
 impl WriteWindow {
-    /// One that changes nothing yet.
     pub(crate) fn empty(applied: Position, membership: Membership) -> Self {
         Self {
             applied,
@@ -53,13 +53,13 @@ impl WriteWindow {
         }
     }
 
-    /// The body of `job`, if it is new in this window.
+    /// Returns the body of `job`, if the job was created in this window.
     pub(crate) fn body(&self, job: JobId) -> Option<&Bytes> {
         let position = self.bodies.binary_search_by_key(&job, |(job, _)| *job);
         Some(&self.bodies[position.ok()?].1)
     }
 
-    /// How many rows and bodies are put or deleted.
+    /// Returns the number of rows, bodies, markers and history records that the window puts or deletes.
     pub(crate) fn operation_count(&self) -> usize {
         self.rows.len()
             + self.bodies.len()

@@ -1,3 +1,9 @@
+//! The two background threads of a generation.
+//!
+//! The *writer* takes closed windows in order, waits until the log is synced up to each, and writes it to RocksDB's
+//! memtables. The *flusher* makes the written windows durable on request. They are separate so that a flush, which can
+//! take half a second, does not delay the windows. An error in either stops the store.
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,12 +15,11 @@ use trellis_types::seeded::{Bug, planted};
 use super::context::StateContext;
 use super::generation::Generation;
 
-/// How far those who write behind apply stand back behind those who answer clients; apply waits for
-/// them only when two windows are full.
+/// The nice value of both threads, so that they yield the CPU to the threads that serve clients. `apply` waits for them
+/// only when the window queue and the open window are both full.
 const WRITER_NICE: i32 = 5;
 
-/// The two threads of one generation: one writes closed windows, the other makes them durable.
-/// Two, so that a flush of half a second does not hold up the windows.
+/// Owns the writer and the flusher of one generation.
 pub(super) struct StateThreads {
     context: Arc<StateContext>,
     stop: Arc<AtomicBool>,
@@ -43,7 +48,7 @@ impl StateThreads {
             let thread = std::thread::Builder::new()
                 .name(name.into())
                 .spawn(move || {
-                    // Where it may not be lowered the work is done all the same.
+                    // If the priority cannot be lowered, the thread runs anyway.
                     let _ = rustix::process::nice(WRITER_NICE);
                     run(&thread_context);
                 })?;
@@ -53,14 +58,14 @@ impl StateThreads {
     }
 }
 
-/// What is being written is finished; what waits is not begun.
+/// Waits for a write or flush in progress. Windows that are still queued are not written.
 impl Drop for StateThreads {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
         self.context.watermarks.wake();
         self.context.wake();
         for thread in self.threads.drain(..) {
-            // A panic there was reported by the panic itself.
+            // If the thread panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
     }
@@ -81,7 +86,7 @@ impl ThreadContext {
 fn write_windows(thread: &ThreadContext) {
     let context = &thread.context;
     while let Some(window) = context.next_window(|| thread.should_stop()) {
-        // Design 10.2: a state ahead of its own log could not be caught up with after a power cut.
+        // Wait for the log first. Otherwise a power failure could leave the state ahead of its own log (design 10.2).
         let wait_for_log = || {
             let watermarks = &context.watermarks;
             watermarks.wait_synced(window.applied.index, || thread.should_stop())
@@ -113,7 +118,7 @@ fn flush_on_request(thread: &ThreadContext) {
         .context
         .wait_for_flush_request(|| thread.should_stop())
     {
-        // The failure is known to everybody who waits.
+        // `flush` has already stopped the store, which wakes all waiters.
         if thread.context.flush(&thread.generation).is_err() {
             return;
         }

@@ -1,4 +1,4 @@
-//! Backups, and what becomes of them.
+//! Tests of writing, verifying and restoring backups.
 
 use trellis_consensus::{Member, StateStore as _};
 use trellis_queue::{Command, Row};
@@ -12,7 +12,7 @@ use crate::{
     load_backup, restore,
 };
 
-/// A node with jobs in every state, some with large bodies, some with none.
+/// Returns a node with ready, delayed and buried jobs, whose bodies range from empty to large.
 fn populated_replica(dir: &TestDir) -> Replica {
     let mut node = Replica::new(dir);
     for number in 0..40_usize {
@@ -83,7 +83,7 @@ fn a_restore_creates_a_new_cluster_with_the_saved_state() {
     let mut node = populated_replica(&source);
     let backup = write_backup(&node);
     let machine = node.machine.clone();
-    // What comes later is not in it.
+    // A later put is not in the backup.
     node.put("too late");
     assert_eq!(read_backup(&backup).unwrap().digest(), machine.digest());
 
@@ -106,7 +106,7 @@ fn a_restore_creates_a_new_cluster_with_the_saved_state() {
         assert_eq!(crc32c::crc32c(&body), job.body_crc);
     }
 
-    // Nobody mistakes a new job for an old one.
+    // The restored cluster skips job IDs, so that clients do not mistake a new job for an old one.
     let next_job_id = |machine: &trellis_queue::Machine| {
         machine.rows().find_map(|row| match row {
             Row::Meta(meta) => Some(meta.next_job),
@@ -118,7 +118,7 @@ fn a_restore_creates_a_new_cluster_with_the_saved_state() {
             >= next_job_id(&machine).map(|next_job_id| next_job_id + 1_000_000_000)
     );
 
-    // A node of its own, alone for now.
+    // The restored node has a new identity, and is the only member of its cluster.
     let identity = &copy.store.identity;
     assert_eq!(identity.cluster, Some(summary.cluster));
     assert_eq!(identity.node, summary.node);
@@ -139,7 +139,7 @@ fn applied_index(backup: &[u8]) -> u64 {
     reader.header().position.unwrap().index
 }
 
-/// Each byte, each length: it is never taken for a backup, and says where it is wrong.
+/// Flips every bit and truncates at every length. The error must identify the damaged part.
 #[test]
 fn a_backup_damaged_or_truncated_anywhere_is_rejected() {
     let dir = TestDir::new();
@@ -193,12 +193,12 @@ fn a_failed_restore_leaves_only_the_lock_file() {
     assert!(error.contains("already contains a node"), "{error}");
 }
 
-/// A newer version's jobs must not become an empty cluster of this one's.
+/// A node must not start from a partial restore, because it would lack jobs.
 #[test]
 fn an_interrupted_restore_cannot_be_opened_but_can_be_repeated() {
     let (source, target) = (TestDir::new(), TestDir::new());
     let backup = write_backup(&populated_replica(&source));
-    // As a kill leaves it: the state is there, and nothing says that it is whole.
+    // Simulate a kill just before the end: the state and the marker exist, but `FORMAT` does not.
     restore_backup(&target, &backup).unwrap();
     std::fs::write(target.path().join("restoring"), "").unwrap();
     std::fs::remove_file(target.path().join("FORMAT")).unwrap();
@@ -210,13 +210,13 @@ fn an_interrupted_restore_cannot_be_opened_but_can_be_repeated() {
     assert_eq!(Replica::load(target.open()).machine.server().buried, 1);
 }
 
-/// As later feature levels have them, in the family that every state has.
+/// Later feature levels add kinds of rows to the default column family.
 #[test]
 fn a_backup_includes_rows_of_unknown_kinds() {
     let dir = TestDir::new();
     let node = populated_replica(&dir);
     node.write_all();
-    // Field 99 of a row.
+    // This row has only the unknown protobuf field 99.
     let unknown = [0x9a, 0x06, 0x03, b'n', b'e', b'w'];
     let generation = node.store.state.generation();
     generation.put_in_default_family(b"\x01", &unknown);

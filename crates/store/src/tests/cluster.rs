@@ -1,4 +1,4 @@
-//! Three nodes of one process, each with a data folder of its own.
+//! Tests with three Raft nodes in one process, each with its own data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -270,11 +270,11 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_and_keeps_it() {
     }
 }
 
-/// Fault 39: entries that memory has no more can't be read back for a follower that lags. It gets
-/// them from another node, and never the ones behind them without them.
+/// Fault 39: the leader cannot read the old entries that a lagging follower needs. It must stop instead of skipping
+/// them, and the follower gets them from the next leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_cannot_read_its_log_stops_and_another_feeds_the_laggard() {
-    // Of the process the story needs more than of its one failed node.
+    // The default hook would end the test process along with the failed node.
     trellis_consensus::set_fail_stop_hook(|_| {});
     let mut cluster = Cluster::three_nodes_with(|options| options.log.tail_bytes = 1_000).await;
     cluster.put(5).await;
@@ -293,7 +293,8 @@ async fn a_leader_that_cannot_read_its_log_stops_and_another_feeds_the_laggard()
         let node = &cluster.nodes[&leader];
         let has_stopped = eventually("stop of the leader", || match &node.dir.failures()[..] {
             [one] if one.contains("cannot read") => Ok(true),
-            // On a busy machine another one may lead by now: then nobody asks this disk.
+            // On a busy machine, another node may have become leader, so this disk is never read. The loop then tries
+            // again.
             [] if node.consensus.role().borrow().leader_term().is_none() => Ok(false),
             other => Err(format!("{other:?}")),
         });

@@ -1,3 +1,5 @@
+//! Tests that damage to the files of a data directory is detected and quarantines the node.
+
 use openraft::storage::RaftLogReader;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -7,12 +9,12 @@ use super::replica::*;
 use super::*;
 use crate::{Quarantine, QuarantineKind, rebuild};
 
-/// A folder with something in every kind of file, as a kill leaves it behind: large bodies in blob
-/// files, tables in both instances, and a log that goes on behind them.
+/// Returns the crash image of a node with every kind of file: tables, blob files, a snapshot, and a log that extends
+/// beyond the stored state.
 fn populated_dir() -> TestDir {
     let dir = TestDir::with(|options| {
         options.state.window_duration = Duration::ZERO;
-        // So that there are many files.
+        // Small segments make the log span several files.
         options.log.segment_bytes = 64 * 1024;
     });
     let mut node = Replica::new(&dir);
@@ -37,7 +39,7 @@ fn populated_dir() -> TestDir {
         let noise: Vec<u8> = std::iter::repeat_with(rand::random).take(6_000).collect();
         node.put(noise);
         node.put(vec![round; 50]);
-        // So many lines that they fill several files.
+        // Large entries fill several segments.
         let log_entries = vec![super::entry(node.next_index, 4_000)];
         runtime
             .block_on(append(&mut node.store.log, log_entries))
@@ -66,7 +68,7 @@ fn runtime() -> tokio::runtime::Runtime {
         .unwrap()
 }
 
-/// All that a node relies upon when it starts and serves.
+/// All stored data on which a node relies when it starts and serves clients.
 #[derive(Debug, PartialEq)]
 struct StoredData {
     identity: crate::StoredIdentity,
@@ -77,7 +79,7 @@ struct StoredData {
     bodies: Vec<Bytes>,
 }
 
-/// What a node finds in the folder, or why it is out.
+/// Opens the directory and reads all its data, or returns the first error or failure.
 fn read_stored_data(dir: &TestDir) -> Result<StoredData, String> {
     let mut store = dir.try_open().map_err(|error| error.to_string())?;
     let loaded = store.state.load().map_err(|error| error.to_string())?;
@@ -110,7 +112,7 @@ fn read_stored_data(dir: &TestDir) -> Result<StoredData, String> {
     }
 }
 
-/// What kind of file it is, for the table at the end.
+/// Classifies a file by its part of the store and its type, such as `state/sst`.
 fn file_kind(path: &Path) -> String {
     let name = path.file_name().unwrap().to_string_lossy().into_owned();
     let dir = path.parent().unwrap().to_string_lossy().into_owned();
@@ -125,8 +127,8 @@ fn file_kind(path: &Path) -> String {
     format!("{part}/{kind}")
 }
 
-/// Faults 33 to 35 and 38, on every kind of file of a node: it holds exactly what it held, or it is
-/// out and stays out. Nothing between.
+/// Faults 33 to 35 and 38, for every kind of file. After a bit flip, the node either has exactly the same data, or
+/// fails and cannot be opened again.
 #[test]
 fn one_flipped_bit_anywhere_is_harmless_or_found() {
     let rounds: u64 = std::env::var("TRELLIS_ROUNDS").map_or(3, |text| text.parse().unwrap());
@@ -232,7 +234,7 @@ fn a_damaged_directory_stays_quarantined_until_a_rebuild_moves_it_to_evidence() 
         "{}",
         quarantine.reason
     );
-    // Even if the bit comes back.
+    // The quarantine remains even if the damage disappears.
     content[flipped] ^= 1;
     std::fs::write(&path, &content).unwrap();
     assert!(matches!(
@@ -252,7 +254,7 @@ fn a_damaged_directory_stays_quarantined_until_a_rebuild_moves_it_to_evidence() 
     );
 }
 
-/// Its log and vote are good: it is opened, and whoever opens it is told.
+/// The log and the vote of a diverged node are still valid.
 #[test]
 fn a_diverged_directory_opens_and_reports_the_reason() {
     let dir = TestDir::new();
@@ -262,7 +264,7 @@ fn a_diverged_directory_opens_and_reports_the_reason() {
     assert_eq!(dir.open().quarantine_reason.as_deref(), Some(reason));
 }
 
-/// Fault 36: every checksum is good, and yet it is not what was written.
+/// Fault 36: all checksums are valid, but the rows do not match the stored digest, as after a lost write.
 #[test]
 fn a_state_with_a_wrong_digest_is_rejected() {
     let dir = TestDir::with(|options| options.state.window_duration = Duration::ZERO);

@@ -24,7 +24,7 @@ fn set_history(node: &mut Replica, history: Option<Seconds>) {
     }))]);
 }
 
-/// A folder whose windows close only when they are needed, and that caches no bodies.
+/// Returns a directory whose store caches no bodies, and closes windows only on demand.
 fn uncached_dir() -> TestDir {
     TestDir::with(|options| {
         options.state.window_duration = Duration::from_secs(3600);
@@ -47,7 +47,7 @@ fn put_and_delete(node: &mut Replica, body: &'static str) {
     node.apply_commands(vec![delete(job)]);
 }
 
-/// The bodies of all records, by message ID.
+/// Returns the bodies in all history records, sorted by message ID.
 fn history_bodies(node: &Replica) -> Vec<(JobId, Bytes)> {
     let history = node.store.state.bodies().history(&node.machine);
     let mut bodies = Vec::new();
@@ -85,7 +85,7 @@ fn tables_of_jobs_and_history_have_format_7() {
     for entry in std::fs::read_dir(dir.path().join("state/1")).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_some_and(|extension| extension == "sst") {
-            // A table ends with its format and a magic number of eight bytes.
+            // A table file ends with its format version (4 bytes) and a magic number (8 bytes).
             let table = std::fs::read(path).unwrap();
             let format = table[table.len() - 12..].first_chunk().unwrap();
             formats.push(u32::from_le_bytes(*format));

@@ -1,3 +1,5 @@
+//! Tests of the node's identity, the directory lock and the `FORMAT` file.
+
 use trellis_rpc::ClusterId;
 use trellis_types::Epoch;
 

@@ -1,3 +1,5 @@
+//! Tests of the Raft log's durability, ordering and failure handling.
+
 use std::fs;
 use std::time::Duration;
 
@@ -58,7 +60,7 @@ async fn nothing_is_acknowledged_before_it_is_on_disk() {
     synced.await.unwrap().unwrap();
 }
 
-/// A node that forgets a vote gives another in the same term.
+/// A node that forgets its vote could vote twice in one term.
 #[tokio::test]
 async fn a_vote_is_on_disk_before_it_is_given() {
     let dir = TestDir::new();
@@ -175,8 +177,8 @@ async fn a_truncation_is_on_disk_before_it_returns() {
     assert_eq!(last[0].position(), newer);
 }
 
-/// A majority elsewhere may be quicker than this disk. A node whose `committed` is beyond its log
-/// can't start.
+/// A majority of other nodes can commit entries before this node has synced them. openraft cannot start from a commit
+/// position beyond its log.
 #[tokio::test]
 async fn the_stored_commit_position_never_exceeds_the_synced_log() {
     let dir = TestDir::with(|options| options.log.batch_bytes = 1);
@@ -193,7 +195,7 @@ async fn the_stored_commit_position_never_exceeds_the_synced_log() {
             .unwrap();
     }
     store.log.save_committed(Some(log_id(8))).await.unwrap();
-    // Entry 5 was on its way before; entry 6 is the first that takes `committed` along.
+    // The write of entry 5 may have started before the commit position was saved, so check the write of entry 6.
     disk.hang_after(2);
     eventually(
         || store.log.synced_index(),
@@ -288,7 +290,7 @@ async fn a_failed_sync_stops_the_node_once_and_nothing_is_acknowledged_after_it(
     append(&mut store.log, entries(0..1)).await.unwrap();
     disk.failing.store(true, Ordering::SeqCst);
     assert!(append(&mut store.log, entries(1..2)).await.is_err());
-    // The disk says it is well again. It is not believed: fault 27.
+    // The disk works again, but the store must stay stopped (fault 27).
     disk.failing.store(false, Ordering::SeqCst);
     assert!(append(&mut store.log, entries(2..3)).await.is_err());
     assert!(store.log.save_vote(&vote(9)).await.is_err());
@@ -299,8 +301,7 @@ async fn a_failed_sync_stops_the_node_once_and_nothing_is_acknowledged_after_it(
     assert!(failures[0].contains("the disk is on fire"), "{failures:?}");
 }
 
-/// Fault 27: the system may have dropped what it could not write, so a second try that succeeds
-/// proves nothing.
+/// Fault 27: the kernel may have dropped the data that it could not write, so a successful retry would prove nothing.
 #[tokio::test]
 async fn a_write_that_failed_is_not_done_again() {
     let dir = TestDir::new();
@@ -343,7 +344,7 @@ async fn a_full_queue_makes_the_append_wait() {
     let dir = TestDir::with(|options| options.log.queue_bytes = 1_000);
     let (mut store, disk) = dir.open_faulty();
     disk.set_hanging(true);
-    // The first goes to the disk, which hangs; then the queue fills.
+    // The writer takes the first entry and hangs. The second entry then fills the queue.
     for index in 0..2 {
         let (done, _) = TypeConfig::oneshot();
         let big = vec![entry(index, 2_000)];
@@ -376,7 +377,7 @@ fn flip_bit(file: &Path, offset: u64) {
     fs::write(file, bytes).unwrap();
 }
 
-/// The file of the log in which `what` lies, and where.
+/// Returns the log file that contains `needle`, and its offset there.
 fn find_in_log(dir: &Path, needle: &[u8]) -> (PathBuf, u64) {
     for item in fs::read_dir(dir.join("log")).unwrap() {
         let path = item.unwrap().path();
@@ -400,7 +401,7 @@ fn entry_with_marker(index: u64, marker: &str) -> Entry {
     openraft::entry::RaftEntry::new_normal(log_id(index), payload)
 }
 
-/// Fault 33: what follows the damage was acknowledged, so it is not a torn tail.
+/// Fault 33: the entries after the damage were acknowledged, so it must not be treated as a torn write.
 #[tokio::test]
 async fn a_flipped_bit_in_the_middle_of_the_log_is_refused() {
     let dir = TestDir::new();
@@ -421,7 +422,7 @@ async fn a_flipped_bit_in_the_middle_of_the_log_is_refused() {
     }
 }
 
-/// Fault 32: what the last write left half done was never acknowledged.
+/// Fault 32: a write that a crash interrupted was never acknowledged, so it can be discarded.
 #[tokio::test]
 async fn a_torn_tail_costs_only_what_was_not_acknowledged() {
     let dir = TestDir::new();
@@ -434,7 +435,7 @@ async fn a_torn_tail_costs_only_what_was_not_acknowledged() {
         let image = dir.crash_image();
         let (path, at) = find_in_log(&image.path(), b"the last one");
         let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
-        // It has three sectors; none of the file was used before.
+        // The write has three sectors. The segment is new, so a lost sector contains zeros.
         let sector = (at / 512 + lost) * 512;
         std::os::unix::fs::FileExt::write_all_at(&file, &[0; 512], sector).unwrap();
         let reopened = image.open();
@@ -446,7 +447,7 @@ async fn a_torn_tail_costs_only_what_was_not_acknowledged() {
     }
 }
 
-/// The state is made after the log: whoever has one and no log has forgotten what it acknowledged.
+/// The state is created after the log, so a node with a state but no log has lost data that it acknowledged.
 #[test]
 fn a_missing_log_is_damage() {
     let dir = TestDir::new();

@@ -1,3 +1,5 @@
+//! Tests of the rules between the log and the stored state: purging, and the consistency checks at startup.
+
 use openraft::storage::RaftLogReader;
 use trellis_consensus::StateStore;
 
@@ -47,8 +49,8 @@ fn the_log_continues_after_a_purge_up_to_a_snapshot() {
     );
 }
 
-/// A snapshot holds the windows that were written while it was made, too. What it holds the log may
-/// forget, or a busy node would stop at its first purge.
+/// A snapshot also includes the windows that were written while it was built. The log must be allowed to purge those
+/// entries too, or a busy node would stop at its first purge.
 #[test]
 fn a_snapshot_made_under_load_lets_the_log_be_purged_up_to_it() {
     let dir = TestDir::with(|options| options.state.window_duration = Duration::ZERO);
@@ -94,8 +96,8 @@ fn a_purge_beyond_the_durable_state_stops_the_node() {
     assert_eq!(dir.failures().len(), 1, "{:?}", dir.failures());
 }
 
-/// A log whose end is lost (another disk, an old copy, a record that was dropped) is found out by
-/// the state, which was never ahead of it.
+/// The state is never ahead of the synced log, so it reveals a log that has lost its end, for example through an old
+/// copy or a lost write.
 #[test]
 fn a_log_that_ends_before_the_state_is_refused() {
     let dir = TestDir::with(|options| options.state.window_duration = Duration::ZERO);
@@ -151,7 +153,8 @@ fn a_log_that_starts_after_the_state_is_rejected() {
     ));
 }
 
-/// The pointer is swapped before the log is purged; a crash between the two is no damage.
+/// An install replaces `CURRENT` before the log is purged, so after a crash between the two, the state is legitimately
+/// ahead of the log.
 #[test]
 fn a_crash_right_after_an_install_is_no_damage() {
     let dirs =
@@ -180,7 +183,7 @@ fn a_crash_right_after_an_install_is_no_damage() {
     let mut reopened = Replica::load(image.open());
     assert_eq!(reopened.machine.digest(), node.machine.digest());
     assert_eq!(reopened.store.log.last_index(), Some(0));
-    // As Raft does when it finds that.
+    // openraft purges the log like this when it starts with a state that is ahead of it.
     runtime()
         .block_on(reopened.store.log.purge(snapshot.position().into()))
         .unwrap();
@@ -198,7 +201,7 @@ fn purging_frees_disk_space() {
     let mut node = Replica::new(&dir);
     let log_entries: Vec<_> = (1..=300)
         .map(|index| {
-            // Nothing here is compressed, but let it not depend on that.
+            // The log does not compress entries, but random data keeps the test independent of that.
             let noise: Vec<u8> = std::iter::repeat_with(rand::random).take(100_000).collect();
             let payload = Payload {
                 batches: vec![noise.into()],
@@ -226,7 +229,7 @@ fn purging_frees_disk_space() {
     runtime
         .block_on(node.store.log.purge(snapshot.into()))
         .unwrap();
-    // The next write says that it does not count any more.
+    // The purged segments are freed by the write that follows the purge.
     node.put("y");
     eventually(size, |size| *size < 5_000_000);
     assert_eq!(dir.failures(), [""; 0]);

@@ -1,5 +1,4 @@
-//! What the store promises, told as stories. The helpers are here, so that a story says only what
-//! happens.
+//! Tests of the whole store on real data directories. This file has their shared fixtures.
 
 mod backup;
 mod cluster;
@@ -34,7 +33,7 @@ use trellis_types::{NodeId, Timestamp};
 
 use crate::{LogEngine, LogOp, OpenError, OpenStore, Store, StoreOptions};
 
-/// A data folder, its options, and what failed in it.
+/// A temporary data directory, with the options to open it and the failures that its store has reported.
 struct TestDir {
     dir: tempfile::TempDir,
     options: StoreOptions,
@@ -53,7 +52,7 @@ impl TestDir {
             on_damage: record_failures(&failures),
             ..StoreOptions::default()
         };
-        // Small enough for a test's patience.
+        // Small sizes keep the tests fast.
         options.log.segment_bytes = 64 * 1024;
         options.state.memtable_bytes = 1024 * 1024;
         options.state.block_cache_bytes = 1024 * 1024;
@@ -77,7 +76,7 @@ impl TestDir {
         Store::open(&self.path(), self.options.clone())
     }
 
-    /// With something between the log and its disk.
+    /// Opens the store with a log engine into which the test can inject faults.
     fn open_faulty(&self) -> (OpenStore, FaultyDisk) {
         let mut faulty = None;
         let store = Store::open_with(&self.path(), self.options.clone(), |engine| {
@@ -92,8 +91,8 @@ impl TestDir {
         self.failures.lock().clone()
     }
 
-    /// What a process that is killed now leaves behind, in a folder of its own. What was written
-    /// without a write-ahead log and not flushed is not in it.
+    /// Copies the directory as a killed process would leave it. Windows that are only in RocksDB's memtables are not in
+    /// the copy.
     fn crash_image(&self) -> Self {
         let image = Self::with(|options| *options = self.options.clone());
         let image = Self {
@@ -104,8 +103,8 @@ impl TestDir {
             },
             ..image
         };
-        // A kill takes everything at one moment; a copy takes a while. If files came or went
-        // meanwhile (a compaction), it is done again.
+        // A kill is instantaneous but a copy is not. Repeat the copy if the files changed meanwhile, for example
+        // through a compaction.
         for _ in 0..100 {
             let before = list_files(&self.path());
             let copied = copy_dir(&self.path(), &image.path());
@@ -137,7 +136,7 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// All files below a folder with their lengths, as far as they are there.
+/// Returns all files under `dir` with their lengths, sorted by path. Files that vanish meanwhile are skipped.
 fn list_files(dir: &Path) -> Vec<(PathBuf, u64)> {
     let mut files = Vec::new();
     for item in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -163,7 +162,7 @@ fn log_id(index: u64) -> LogId {
     at(index).into()
 }
 
-/// An entry with a payload of `bytes` bytes.
+/// Returns an entry with a payload of `bytes` bytes.
 fn entry(index: u64, bytes: usize) -> Entry {
     let payload = Payload {
         timestamp: Timestamp(index),
@@ -177,14 +176,14 @@ fn entries(range: Range<u64>) -> Vec<Entry> {
     range.map(|index| entry(index, 100)).collect()
 }
 
-/// Appends and waits until it is on disk.
+/// Appends `entries`, and waits until they are synced.
 async fn append(log: &mut crate::LogStore, entries: Vec<Entry>) -> io::Result<()> {
     let (done, synced) = TypeConfig::oneshot();
     log.append(entries, IOFlushed::signal(done)).await?;
     synced.await.map_err(io::Error::other)?
 }
 
-/// Waits for a state, and says what it saw last if that does not come.
+/// Polls until `is_done` accepts a value, and returns it. After 20 s it panics with the last value.
 fn eventually<T: std::fmt::Debug>(poll: impl Fn() -> T, is_done: impl Fn(&T) -> bool) -> T {
     let started_at = Instant::now();
     loop {
@@ -200,7 +199,8 @@ fn eventually<T: std::fmt::Debug>(poll: impl Fn() -> T, is_done: impl Fn(&T) -> 
     }
 }
 
-/// Lets the disk go on when the story is over, or a story that fails would hang with it.
+/// Controls a [`FaultyEngine`]. Dropping it ends a hang, so that a failed test does not block while it closes the
+/// store.
 struct FaultyDisk(Arc<FaultyEngine>);
 
 impl std::ops::Deref for FaultyDisk {
@@ -217,19 +217,18 @@ impl Drop for FaultyDisk {
     }
 }
 
-/// No disk hangs longer; longer than anything waits for it.
+/// The longest time that a write hangs. It exceeds the 20 s after which [`eventually`] fails.
 const HANG_MAX: Duration = Duration::from_secs(40);
 
-/// A disk that can be told to fail or to hang.
+/// Wraps a log engine, and makes its writes fail or hang, or its reads fail.
 struct FaultyEngine {
     inner: Arc<dyn LogEngine>,
     writes: AtomicU64,
     failing: AtomicBool,
-    /// The next write fails, and no other.
+    /// Makes only the next write fail.
     failing_once: AtomicBool,
-    /// Nothing can be read back.
+    /// Makes all reads of frames fail.
     unreadable: AtomicBool,
-    /// How many writes it lets through before it hangs.
     writes_until_hang: Mutex<u64>,
     changed: Condvar,
 }
@@ -251,7 +250,7 @@ impl FaultyEngine {
         self.hang_after(if hanging { 0 } else { u64::MAX });
     }
 
-    /// Lets so many writes through, then hangs.
+    /// Lets `writes` more writes through, and makes the following ones hang.
     fn hang_after(&self, writes: u64) {
         *self.writes_until_hang.lock() = writes;
         self.changed.notify_all();
@@ -266,7 +265,7 @@ impl LogEngine for FaultyEngine {
     fn write(&self, ops: &[LogOp<'_>]) -> io::Result<()> {
         let mut remaining = self.writes_until_hang.lock();
         while *remaining == 0 {
-            // A story that fails while the disk hangs may wait for it before it lets it go on.
+            // A failing test may wait for the writer before it ends the hang, so the hang needs a timeout.
             if self.changed.wait_for(&mut remaining, HANG_MAX).timed_out() {
                 *remaining = u64::MAX;
             }

@@ -1,4 +1,4 @@
-//! openraft's own tests of log and state, over a real data folder.
+//! Runs openraft's storage test suite against a real log and stored state.
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -10,8 +10,8 @@ use crate::log::SegmentLog;
 use crate::watermarks::Watermarks;
 use crate::{LogOptions, LogStore, RocksStateStore, StateOptions};
 
-/// The suite moves log and state apart as no node does (a state without a log, a log that begins
-/// anywhere), so nothing couples them here.
+/// Builds a log and a state that do not constrain each other. The suite creates situations that a node never does, such
+/// as a state without a log, or a log that starts at any index.
 struct UncoupledStoreBuilder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for UncoupledStoreBuilder {

@@ -1,4 +1,4 @@
-//! What only managed queues have comes back from the disk, and what was short-lived never gets there.
+//! Tests that the rows of managed queues survive a restart, and that those of short-lived messages are not written.
 
 use trellis_queue::{
     Command, EntryContent, LeaderCommand, Setting,
@@ -67,7 +67,7 @@ fn settle(job: u64, disposition: Disposition) -> Command {
     }))
 }
 
-/// With a queue in which keys are in order and take turns.
+/// Returns a node with a queue whose message groups are ordered and served fairly.
 fn replica_with_queue(dir: &TestDir) -> Replica {
     let mut node = Replica::new(dir);
     node.apply(&trellis_queue::Entry {
@@ -148,6 +148,7 @@ fn rows_of_short_lived_messages_are_not_written() {
     }
     node.write_all();
     let rows = node.store.state.metrics().rows.get() - before;
-    // Meta, origin, tube and counters; each memo is deleted by name, for nobody knows what the disk has.
+    // The limit allows for the meta row, the incarnation, the tube and its counters. The deduplication record adds a
+    // deletion, because the store does not track whether it was written.
     assert!(rows <= 8, "{rows} rows");
 }

@@ -1,3 +1,5 @@
+//! A property test that compares a node that crashes and replays its log with a state machine that never stops.
+
 use proptest::prelude::*;
 use trellis_queue::{Command, Machine};
 use trellis_types::{JobId, Priority, Seconds};
@@ -5,20 +7,20 @@ use trellis_types::{JobId, Priority, Seconds};
 use super::replica::*;
 use super::*;
 
-/// What happens to a node beside its entries.
+/// One step of the test.
 #[derive(Clone, Debug)]
 enum Event {
-    /// An entry of one connection.
+    /// Applies an entry with these commands of one connection.
     Entry(u64, Vec<Command>),
-    /// Everything closed so far is written.
+    /// Waits until all closed windows are written.
     Drain,
-    /// What is written becomes durable.
+    /// Makes the written windows durable.
     Flush,
-    /// A snapshot is made.
+    /// Builds a snapshot.
     Snapshot,
-    /// Some body is owed to a connection that does not read, until the next crash.
+    /// Pins this job's body until the next crash, like a client that does not read its reply.
     PinBody(u64),
-    /// The power goes. What was not synced is lost, and the node starts again and replays.
+    /// Simulates a power failure, which loses the unflushed state. The node then restarts and replays the log.
     Crash,
 }
 
@@ -62,7 +64,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// Every body of a living job, as an undisturbed memory has it.
+/// Checks that every job that still exists has the body with which it was put.
 fn check_bodies(node: &Replica, bodies: &[(JobId, Bytes)]) {
     for (job, body) in bodies {
         if node.machine.row(trellis_queue::Key::Job(*job)).is_some() {
@@ -75,9 +77,8 @@ fn check_bodies(node: &Replica, bodies: &[(JobId, Bytes)]) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// Design 10.1, 10.2, 10.6 and 10.11: whenever the power goes, what is found is the state of
-    /// one applied index, and replaying the log from there ends where a node ends that never
-    /// stopped.
+    /// Design 10.1, 10.2, 10.6 and 10.11: after a power failure at any time, the stored state is that of one applied
+    /// index, and replaying the log from there yields the same state as without the failure.
     #[test]
     fn a_replayed_node_equals_one_that_never_stopped(
         events in proptest::collection::vec(event(), 1..80),
@@ -125,7 +126,7 @@ proptest! {
                     for (pinned, body) in pinned.drain(..) {
                         prop_assert_eq!(pinned.read().unwrap(), body, "pinned bodies stay readable");
                     }
-                    // The log keeps what it said it has; the state what was flushed.
+                    // The crash image contains the whole log, but only the flushed part of the state.
                     eventually(|| node.store.log.synced_index(), |synced| *synced == Some(node.next_index - 1));
                     node.store.state.halt();
                     let image = dirs[dirs.len() - 1].crash_image();

@@ -1,3 +1,5 @@
+//! A test fixture that drives a store and a state machine without Raft, and constructors for commands.
+
 use futures::future::BoxFuture;
 use trellis_consensus::{Membership, PinnedBody, Snapshot, StateStore};
 use trellis_queue::{Batch, BatchItem, Command, EntryContent, LeaderCommand, Machine, Outcome};
@@ -5,32 +7,31 @@ use trellis_types::{ConnectionId, Epoch, IncarnationId, JobId, Priority, Seconds
 
 use super::*;
 
-/// The only origin of these stories.
+/// The incarnation that submits all commands in these tests.
 pub(super) const INCARNATION: IncarnationId = IncarnationId {
     node: NodeId(7),
     epoch: Epoch(1),
 };
 
-/// A node that applies what it is told and mirrors it.
+/// A single node that appends entries to its log, applies them, and records their changes in the stored state.
 pub(super) struct Replica {
     pub(super) store: OpenStore,
     pub(super) machine: Machine,
-    /// The index of the next entry.
     pub(super) next_index: u64,
-    /// The number of the origin's next batch.
+    /// The sequence number of the incarnation's next batch.
     next_seq: u64,
     runtime: tokio::runtime::Runtime,
 }
 
 impl Replica {
-    /// In a new folder, with the origin open.
+    /// Opens a new data directory, and applies the entry that opens [`INCARNATION`].
     pub(super) fn new(dir: &TestDir) -> Self {
         let mut replica = Self::load(dir.open());
         replica.apply(&open_incarnation());
         replica
     }
 
-    /// As a node starts: from what the disk says.
+    /// Loads the stored state as a starting node does, but does not replay the log.
     pub(super) fn load(store: OpenStore) -> Self {
         let loaded = store.state.load().unwrap();
         loaded.machine.check().unwrap();
@@ -45,7 +46,8 @@ impl Replica {
         }
     }
 
-    /// Puts an entry into the log without waiting for the disk, and applies it.
+    /// Applies `entry` and records its changes. If the log has no entry at that index, it first appends a placeholder,
+    /// without waiting for the sync.
     pub(super) fn apply(&mut self, entry: &trellis_queue::Entry) -> Outcome {
         if self
             .store
@@ -68,7 +70,7 @@ impl Replica {
         outcome
     }
 
-    /// Commands of connection 1, as one entry.
+    /// Applies `commands` as one entry from connection 1.
     pub(super) fn apply_commands(&mut self, commands: Vec<Command>) -> Outcome {
         let entry = batch_entry(self.next_index, self.next_seq, 1, commands);
         self.next_seq += 1;
@@ -89,12 +91,12 @@ impl Replica {
         self.store.state.bodies().pin_body(job, bytes)
     }
 
-    /// Everything applied is written.
+    /// Closes the open window, and waits until all windows are written.
     pub(super) fn write_all(&self) {
         self.store.state.write_all(&self.machine);
     }
 
-    /// All closed windows are written.
+    /// Waits until the closed windows are written, and leaves the open window as it is.
     pub(super) fn wait_for_closed_windows(&self) {
         eventually(|| self.store.state.oldest_window_age(), Option::is_none);
     }
@@ -132,7 +134,7 @@ pub(super) fn open_incarnation() -> trellis_queue::Entry {
     }
 }
 
-/// Commands of one connection as the entry at `index`.
+/// Returns the entry at `index`, with one batch of commands from one connection.
 pub(super) fn batch_entry(
     index: u64,
     seq: u64,

@@ -1,3 +1,5 @@
+//! Tests of building, transferring and installing snapshots.
+
 use std::fs;
 
 use trellis_consensus::{LoadedState, Position, Snapshot, SnapshotReceiver, StateStore};
@@ -9,7 +11,7 @@ fn window_per_entry_dir() -> TestDir {
     TestDir::with(|options| options.state.window_duration = Duration::ZERO)
 }
 
-/// A node with some jobs, small and large.
+/// Returns a node with 39 jobs whose bodies range from empty to a few kilobytes.
 fn populated_replica(dir: &TestDir) -> Replica {
     let mut node = Replica::new(dir);
     for n in 0..40 {
@@ -19,7 +21,7 @@ fn populated_replica(dir: &TestDir) -> Replica {
     node
 }
 
-/// What goes over the wire; `spoil` may change it.
+/// Transfers `snapshot` to another store in chunks. `corrupt` may modify each chunk in transit.
 pub(super) fn send(
     snapshot: &dyn Snapshot,
     to: &dyn StateStore,
@@ -80,7 +82,7 @@ fn a_snapshot_installed_elsewhere_is_the_same_state() {
         "the old generation is deleted"
     );
 
-    // It goes on from there, and finds itself there again.
+    // The node continues from the snapshot, and finds the resulting state after a restart.
     other.machine = loaded.machine;
     other.next_index = node.next_index;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -153,8 +155,8 @@ fn a_snapshot_damaged_on_the_senders_disk_is_refused() {
     assert_eq!(rejection.err().unwrap().kind(), io::ErrorKind::InvalidData);
 }
 
-/// Before it was summed up: all sums on the way are good. The sender finds what it reads itself, to
-/// know of which entry the snapshot is; the receiver reads all but the bodies.
+/// The transfer's checksums are valid in this case. The sender detects damage only in the data that it reads to find
+/// the snapshot's position. The receiver loads all rows.
 #[test]
 fn a_snapshot_damaged_before_checksumming_is_rejected() {
     let target = window_per_entry_dir();
@@ -192,7 +194,7 @@ fn a_snapshot_damaged_before_checksumming_is_rejected() {
     assert_eq!(Replica::load(target.open()).machine.digest(), digest);
 }
 
-/// Reading them all would take as long as sending them. A body is looked at when it is read.
+/// Verifying all bodies would take as long as sending them, so a body is verified only when it is read.
 #[test]
 fn a_snapshot_with_a_damaged_body_is_accepted() {
     let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
@@ -207,8 +209,8 @@ fn a_snapshot_with_a_damaged_body_is_accepted() {
     assert_eq!(target.failures(), [""; 0]);
 }
 
-/// Flips a bit in the table that holds the rows of `family` once all is written. Which of the tables
-/// that is, RocksDB says otherwise every time.
+/// Flushes the state, and flips a bit in the table file of `family`. File numbers vary between runs, so RocksDB is
+/// asked for the name.
 fn damage_table_of(node: &Replica, dir: &TestDir, family: &str) {
     node.write_all();
     node.store.state.flush();
@@ -254,8 +256,8 @@ fn unsafe_file_names_are_rejected() {
     }
 }
 
-/// Design 10.4: what a snapshot is of is read from it, and design 10.5: a wrong one changes
-/// nothing.
+/// The position is read from the snapshot's own files (design 10.4), and a rejected snapshot changes nothing (design
+/// 10.5).
 #[test]
 fn a_snapshot_at_an_unexpected_position_leaves_the_state_unchanged() {
     let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
@@ -323,7 +325,7 @@ fn an_install_supersedes_a_pending_snapshot_build() {
     assert_eq!(file_names(&target.path().join("snapshots")).len(), 1);
 }
 
-/// The same while the maker is at it, and with no other snapshot yet.
+/// The build has already started and holds the build lock, and there is no earlier snapshot to return.
 #[test]
 fn an_install_supersedes_a_first_snapshot_that_waits_for_the_disk() {
     let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
@@ -347,8 +349,8 @@ fn an_install_supersedes_a_first_snapshot_that_waits_for_the_disk() {
     disk.set_hanging(false);
 }
 
-/// Readers look at the old machine until the installed one takes its place, which is after the old
-/// windows went.
+/// The install discards the old windows before consensus replaces the state machine. In between, readers can still find
+/// a job whose body is gone.
 #[test]
 fn a_missing_body_pinned_during_an_install_is_not_damage() {
     let (source, target) = (window_per_entry_dir(), TestDir::with(|_| {}));
@@ -366,7 +368,7 @@ fn a_missing_body_pinned_during_an_install_is_not_damage() {
     assert!(pinned.read().is_err());
     assert_eq!(target.failures(), [""; 0]);
 
-    // From the next entry on what is not there is missing.
+    // Once the next entry is recorded, a missing body is damage again, except for pins from before that entry.
     other.machine = loaded.machine;
     other.next_index = node.next_index;
     other.block_on(async {
@@ -380,7 +382,7 @@ fn a_missing_body_pinned_during_an_install_is_not_damage() {
     assert_eq!(target.failures().len(), 1, "{:?}", target.failures());
 }
 
-/// A leader would send it for ever to one who needs entries that are purged.
+/// A leader would otherwise send that snapshot again and again to a follower that then needs purged entries.
 #[test]
 fn a_snapshot_older_than_the_installed_state_is_removed_at_start() {
     let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
@@ -391,7 +393,7 @@ fn a_snapshot_older_than_the_installed_state_is_removed_at_start() {
     let before = target.crash_image();
     let received = send(snapshot.as_ref(), other.store.state.as_ref(), |_, _| {}).unwrap();
     install(&other, received, snapshot.position()).unwrap();
-    // Killed when the state was installed and its snapshot not yet in its place.
+    // Simulate a kill after the state was replaced, but before the received snapshot became the current one.
     let image = target.crash_image();
     let snapshots = image.path().join("snapshots");
     fs::remove_dir_all(&snapshots).unwrap();
@@ -412,7 +414,7 @@ fn a_crash_leaves_no_halves_behind() {
     other.snapshot();
     let mut receiver = other.store.state.receive_snapshot().unwrap();
     receiver.begin_file(&snapshot.files()[0]).unwrap();
-    // Killed while one snapshot comes in and a generation is half made.
+    // Simulate a kill while a snapshot is being received and a new generation is partly created.
     fs::create_dir_all(target.path().join("state/2")).unwrap();
     let image = target.crash_image();
     assert_eq!(file_names(&image.path().join("snapshots")).len(), 2);
@@ -438,7 +440,7 @@ fn a_snapshot_with_a_damaged_manifest_is_discarded() {
     assert_eq!(reopened.snapshot().position(), at(node.next_index - 1));
 }
 
-/// A state of 300 GB has thousands of tables, and a process may not have as many files open.
+/// A state of 300 GB has thousands of tables, which can exceed the process's limit of open files.
 #[test]
 fn verifying_a_snapshot_with_many_tables_opens_few_files() {
     let dir = TestDir::with(|options| options.state.table_bytes = 4 * 1024);
@@ -451,7 +453,8 @@ fn verifying_a_snapshot_with_many_tables_opens_few_files() {
     }
     node.write_all();
     node.store.state.flush();
-    // What overlaps is not only moved by a compaction, but written anew in small tables.
+    // These deletions overlap the first table, so the compaction rewrites it as many small tables instead of just
+    // moving it.
     node.apply_commands(vec![
         delete(trellis_types::JobId(1)),
         delete(trellis_types::JobId(500)),

@@ -1,15 +1,17 @@
+//! Tests of write windows, flushes and pinned bodies in the stored state.
+
 use trellis_consensus::{Membership, StateStore};
 use trellis_types::JobId;
 
 use super::replica::*;
 use super::*;
 
-/// Windows close only when a story says so.
+/// Keeps a window open until the test closes it or it reaches its size limit.
 fn long_windows(options: &mut StoreOptions) {
     options.state.window_duration = Duration::from_secs(3600);
 }
 
-/// Every entry is a window of its own, as long as there is room.
+/// Closes a window after every entry that changes something, as long as the queue has space.
 fn window_per_entry(options: &mut StoreOptions) {
     options.state.window_duration = Duration::ZERO;
 }
@@ -33,8 +35,8 @@ fn a_restart_loads_the_applied_state() {
     assert_eq!(pinned.read().unwrap(), "letter 6");
 }
 
-/// So many change in one window that rows are encoded ahead of its closing; what changes after that
-/// must not be written as it was before.
+/// So many jobs change in one window that rows are encoded before it closes. Later changes must replace those
+/// encodings.
 #[test]
 fn a_row_that_changes_after_early_encoding_is_encoded_again() {
     let dir = TestDir::with(long_windows);
@@ -68,7 +70,7 @@ fn a_job_put_and_deleted_within_one_window_is_not_written() {
     node.write_all();
     let metrics = node.store.state.metrics();
     assert_eq!(metrics.short_lived_jobs.get(), 100);
-    // Meta, the origin, and a tube that came and went.
+    // The limit allows for the meta row, the incarnation and the tube.
     assert!(
         metrics.rows.get() - before <= 5,
         "{} rows",
@@ -76,7 +78,7 @@ fn a_job_put_and_deleted_within_one_window_is_not_written() {
     );
 }
 
-/// Design 10.2: after a power cut the log would be behind the state for ever.
+/// Design 10.2: otherwise a power failure could leave the state ahead of the log.
 #[test]
 fn a_window_waits_until_the_log_is_on_disk() {
     let dir = TestDir::with(window_per_entry);
@@ -90,7 +92,7 @@ fn a_window_waits_until_the_log_is_on_disk() {
 
     disk.set_hanging(true);
     node.put("ahead of its log");
-    // Long enough for a window that does not wait to be written many times over.
+    // 300 ms is far longer than the window would take if it did not wait for the log.
     let (written, _) = eventually(
         || {
             let state = &node.store.state;
@@ -142,8 +144,7 @@ fn apply_waits_when_the_windows_are_full() {
     node.block_on(state.wait_for_capacity()).unwrap();
 }
 
-/// "An idle cluster writes nothing": what happens in the log without a change of the state is no
-/// reason either.
+/// An entry that changes no row must not cause a write, so that an idle cluster writes nothing.
 #[test]
 fn entries_without_changes_write_no_window() {
     let dir = TestDir::with(window_per_entry);
@@ -282,7 +283,7 @@ fn an_owed_body_outlives_its_job() {
         "the second pin still protects the body"
     );
 
-    // Killed now, the body has no job any more and must not stay for ever.
+    // After a crash at this point the body is an orphan, which the next start must delete.
     node.store.state.flush();
     let image = dir.crash_image();
     let reopened = Replica::load(image.open());
@@ -295,8 +296,8 @@ fn an_owed_body_outlives_its_job() {
     assert_eq!(node.store.state.body_on_disk(job), None);
 }
 
-/// A pipelining client may guess the id: its reserve is answered after the very entry that also
-/// deleted the job, whether a window closes with that entry or not.
+/// A pipelining client can guess a job's ID, and reserve and delete the job in one entry. The reply to the reserve pins
+/// the body only after that entry, whether or not the entry closed a window.
 #[test]
 fn a_body_can_be_pinned_after_the_entry_that_deleted_its_job() {
     for configure_windows in [long_windows, window_per_entry] {
@@ -311,7 +312,7 @@ fn a_body_can_be_pinned_after_the_entry_that_deleted_its_job() {
         let job = node.put("later");
         node.write_all();
         node.apply_commands(vec![reserve(), delete(job)]);
-        // The window with the deletion, if it is closed, is written before anybody asks.
+        // If the deletion closed a window, let the writer finish it before the body is pinned.
         node.wait_for_closed_windows();
         assert_eq!(node.pin_body(job, 5).read().unwrap(), "later");
     }
@@ -396,13 +397,13 @@ fn sst_and_blob_files(dir: &TestDir) -> (Vec<PathBuf>, Vec<PathBuf>) {
 fn flip_bit_in_each(files: &[PathBuf]) {
     for file in files {
         let mut bytes = std::fs::read(file).unwrap();
-        // Behind any header, before any index or footer.
+        // This offset is after any header, and before any index or footer.
         bytes[40] ^= 1;
         std::fs::write(file, bytes).unwrap();
     }
 }
 
-/// A copy of a large backlog would fill the disk before it freed anything.
+/// Rewriting a large backlog would fill the disk before it freed any space.
 #[test]
 fn compaction_does_not_rewrite_blob_files_with_little_garbage() {
     let dir = TestDir::with(long_windows);
@@ -416,7 +417,7 @@ fn compaction_does_not_rewrite_blob_files_with_little_garbage() {
         for _ in 0..10 {
             node.put("letter".repeat(2_000));
         }
-        // Workers take the oldest, so each file with rows spans all that there are.
+        // Workers delete the oldest jobs, so the key ranges of all table files overlap.
         node.apply_commands(vec![delete(JobId(round + 1))]);
         write_and_flush(&node);
         let files = sst_and_blob_files(&dir).1;
@@ -428,9 +429,9 @@ fn compaction_does_not_rewrite_blob_files_with_little_garbage() {
         );
     }
     node.store.state.compact().unwrap();
-    // Of the first one nobody lives.
+    // Only the first blob file is gone, because all its jobs are deleted.
     assert_eq!(sst_and_blob_files(&dir).1, written[1..]);
-    // Whoever works off the first half gets its room back.
+    // Deleting the first half of the jobs frees about half of the files.
     node.apply_commands((13..=60).map(|job| delete(JobId(job))).collect());
     write_and_flush(&node);
     node.store.state.compact().unwrap();
@@ -491,7 +492,7 @@ fn a_state_without_a_current_file_is_rejected_and_kept() {
     assert!(dir.path().join("state/1").exists());
 }
 
-/// A kill between two steps of the very first start.
+/// The process was killed while it wrote `CURRENT` for the first time.
 #[test]
 fn an_interrupted_first_start_can_be_repeated() {
     let dir = TestDir::with(window_per_entry);
@@ -504,7 +505,7 @@ fn an_interrupted_first_start_can_be_repeated() {
         drop(dir.open());
         assert!(!state.join("CURRENT.new").exists());
     }
-    // Beside a state it excuses nothing.
+    // If a generation exists, `CURRENT.new` does not make up for a missing `CURRENT`.
     std::fs::rename(state.join("CURRENT"), state.join("CURRENT.new")).unwrap();
     assert!(matches!(
         dir.try_open(),
@@ -512,13 +513,13 @@ fn an_interrupted_first_start_can_be_repeated() {
     ));
 }
 
-/// Design 10.1: RocksDB flushes by itself when it likes. Were it one family alone, the rows on disk
-/// would be of a later entry than the applied index beside them.
+/// Design 10.1: RocksDB also flushes on its own when a memtable is full. If it flushed only that family, its rows would
+/// be ahead of the stored applied index.
 #[test]
 fn a_flush_nobody_asked_for_is_of_one_moment() {
     let dir = TestDir::with(|options| {
         window_per_entry(options);
-        // As small as RocksDB allows; the family of jobs fills long before the others.
+        // This is the smallest size that RocksDB allows. The memtable for jobs fills long before the others.
         options.state.memtable_bytes = 64 * 1024;
         options.state.flush_bytes = u64::MAX;
     });

@@ -1,5 +1,7 @@
-//! A dry run or a refusal changes nothing. The test walks the command-line definition, so it fails for a new command
-//! until that is listed here, and it tries every new argument by itself.
+//! Tests that a dry run or a refused command changes nothing.
+//!
+//! The tests walk the clap definition. They fail for a new command until it is listed here, and they try new arguments
+//! automatically.
 
 use std::{collections::BTreeSet, fs, iter, path::PathBuf, process::Output, time::Duration};
 
@@ -24,7 +26,7 @@ const READ_ONLY: &str = "status, top, health, completions, config check, config 
 const EXEMPT: &str = "serve, local, idle, restore, recover, rebuild, drain, scale, snapshot, upgrade finish, member add, \
     member unbind, group add, group replace, outgoing pause, outgoing resume";
 
-/// Lines that would change something without `--dry-run`.
+/// Command lines that would change something without `--dry-run`.
 const CHANGES: &[&str] = &[
     "queues create fresh",
     "queues create fresh --dead-letter-queue other --create-dead-letter-queue",
@@ -47,7 +49,8 @@ const CHANGES: &[&str] = &[
     "import --from $NODE --to $OTHER",
 ];
 
-/// Lines that are refused, where possible only after a first step that could succeed, and part of the error.
+/// Command lines that are refused, each with a part of its error message. Where possible, the refusal follows a first
+/// step that could succeed.
 const REFUSALS: &[(&str, &str)] = &[
     (
         "queues create work --dead-letter-queue other --create-dead-letter-queue",
@@ -118,7 +121,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("man missing", "missing"),
 ];
 
-/// An argument with a valid value.
+/// Returns `arg` as it would appear on a command line, with a valid value.
 fn sample(arg: &Arg) -> String {
     let flag = arg.get_long().map(|long| format!("--{long}"));
     if !arg.get_action().takes_values() {
@@ -146,7 +149,7 @@ fn sample(arg: &Arg) -> String {
     flag.map_or(value.to_owned(), |flag| format!("{flag}={value}"))
 }
 
-/// Every command, with its full name.
+/// Returns the commands under `parent` that have no subcommands, each with its full name.
 fn commands(parent: &Command, prefix: &str) -> Vec<(String, Command)> {
     let each = parent.get_subcommands().flat_map(|command| {
         let name = format!("{prefix}{}", command.get_name());
@@ -158,7 +161,8 @@ fn commands(parent: &Command, prefix: &str) -> Vec<(String, Command)> {
     each.collect()
 }
 
-/// A line with each argument that can be added to it, alone and with `--yes` and `--json`.
+/// Returns `line`, and `line` with each argument of `command` added, all with and without `--yes --json`. Variants that
+/// do not parse are omitted.
 fn variants(line: &str, command: &Command) -> BTreeSet<String> {
     let added = command
         .get_arguments()
@@ -173,7 +177,7 @@ fn variants(line: &str, command: &Command) -> BTreeSet<String> {
         .collect()
 }
 
-/// A node with every kind of object, an empty node, and a working directory.
+/// A node with queues, messages and a webhook, a second node that is empty, and a working directory with input files.
 struct Fixture {
     binary: PathBuf,
     nodes: [Cluster; 2],
@@ -271,7 +275,7 @@ impl Fixture {
             .expect("it runs")
     }
 
-    /// Everything that a command could change. Versions and totals also reveal a change that was undone.
+    /// Captures the state that a command could change. Versions and totals also reveal a change that was undone.
     fn state(&self) -> Value {
         let read = |path: &str| -> Value {
             let text = get(self.nodes[0].api_address(0), path).expect("a response");

@@ -1,3 +1,5 @@
+//! The arguments of `trellis import` and `trellis export`.
+
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};

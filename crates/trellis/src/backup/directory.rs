@@ -94,7 +94,7 @@ fn is_directory(path: &Path) -> bool {
     path != Path::new("-") && path.is_dir()
 }
 
-/// `trellis backup list`
+/// Runs `trellis backup list`.
 pub(super) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), Failure> {
     let backups: Vec<Value> = entries(directory)?
         .into_iter()
@@ -112,7 +112,7 @@ pub(super) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), 
     Ok(())
 }
 
-/// The fields of `backup info`, and `error` if the file is unusable.
+/// Returns the JSON fields of `backup info`, plus an `error` that is set if the file is unusable.
 fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> Value {
     let name = entry.path.display().to_string();
     let report = entry.header.and_then(|header| {

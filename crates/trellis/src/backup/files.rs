@@ -1,4 +1,8 @@
-//! Where a backup is put, and which older ones make room for it.
+//! Writes backup files atomically, and deletes old ones.
+//!
+//! A backup is written to a locked `.part` file, which is synced and renamed when it is complete. A `.part` file that
+//! is not locked was left by a killed process. Generated file names contain the time, so they sort from oldest to
+//! newest.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -15,38 +19,37 @@ use crate::{
     utc,
 };
 
-/// Begins and ends the names that `save` gives.
+/// The prefix and suffix of a generated file name. The time is between them.
 pub(super) const NAME_AFFIXES: (&str, &str) = ("trellis-", ".trellis");
 
-/// Ends the name of a backup that is not whole yet.
+/// The suffix of a backup file that is still being written.
 pub(super) const PARTIAL_SUFFIX: &str = ".part";
 
-/// Where the bytes of a backup go.
+/// The destination of a backup that is being written. Dropping it before [`Self::finish`] deletes the partial file.
 pub(crate) enum BackupTarget {
     Stdout,
     File {
         file: File,
-        /// Beside the file that it is to become.
+        /// The temporary name of the file, in the same directory as `path`.
         partial_path: PathBuf,
         path: PathBuf,
-        /// A half one is removed.
+        /// Whether the file has been renamed to `path` and synced.
         is_finished: bool,
     },
 }
 
 impl BackupTarget {
-    /// Where the command line says.
+    /// Opens the destination: standard output for `-`, a file with a generated name if `destination` is a directory,
+    /// and otherwise that file.
     ///
-    /// # Errors
-    ///
-    /// The file exists, or can't be made.
+    /// An existing file is replaced only with `force`. If `keep` is given, the destination must be a directory.
     pub(crate) fn create(
         destination: &Path,
         force: bool,
         keep: Option<u32>,
     ) -> Result<Self, Failure> {
         if keep.is_some() && !destination.is_dir() {
-            // Creating it could hide a volume that is not mounted.
+            // The directory is not created, because that could hide a volume that is not mounted.
             let cause = match destination.exists() || destination.to_str() == Some("-") {
                 true => "is not one",
                 false => "does not exist; create it first",
@@ -109,7 +112,8 @@ impl BackupTarget {
         written.map_err(|error| self.write_failure(&error))
     }
 
-    /// The backup is whole: it gets its name, and is on the disk when this returns.
+    /// Syncs the complete backup, gives it its final name and syncs the directory. Returns the path, or `None` for
+    /// standard output.
     pub(crate) fn finish(mut self) -> Result<Option<PathBuf>, Failure> {
         let renamed = match &self {
             Self::Stdout => return Ok(None),
@@ -152,13 +156,13 @@ impl Drop for BackupTarget {
             ..
         } = self
         {
-            // Nobody takes it for a backup: its name says that it is none.
+            // If this fails, the suffix still marks the file as incomplete.
             let _ = fs::remove_file(partial_path);
         }
     }
 }
 
-/// Whoever writes a file holds it, so that nobody takes it for a left-over.
+/// Takes an exclusive lock without blocking. A writer holds it, so that its partial file does not look abandoned.
 fn lock(file: &File) -> io::Result<()> {
     Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
@@ -170,7 +174,7 @@ fn parent_dir(path: &Path) -> &Path {
     }
 }
 
-/// The name of a backup that is made at `ms`: the order of names is that of time.
+/// Returns the file name of a backup that was written at the Unix time `ms`. These names sort by time.
 pub(super) fn file_name_at(ms: u64) -> String {
     let time: String = utc::format_time(ms)
         .chars()
@@ -179,7 +183,7 @@ pub(super) fn file_name_at(ms: u64) -> String {
     format!("{}{time}{}", NAME_AFFIXES.0, NAME_AFFIXES.1)
 }
 
-/// Whether `save` gives such names.
+/// Returns whether `name` has the form that [`file_name_at`] produces.
 fn is_generated_name(name: &str) -> bool {
     let time = name.strip_prefix(NAME_AFFIXES.0);
     let time = time.and_then(|rest| rest.strip_suffix(NAME_AFFIXES.1));
@@ -193,13 +197,10 @@ fn is_generated_name(name: &str) -> bool {
     })
 }
 
-/// Deletes the oldest backups of `cluster` beside `newest` until `keep` are left, and halves that a killed
-/// process has left; their names. Whatever is not surely such a file stays: the name must be one that
-/// `save` gives, and what is in it a backup of that cluster.
+/// Deletes all but the `keep` latest backups of `cluster` in the directory of `newest`, as well as abandoned partial
+/// files. Returns the names of the deleted files.
 ///
-/// # Errors
-///
-/// The folder can't be read, or a file not be deleted. The newest backup is there all the same.
+/// It deletes only files with a generated name, and never `newest`. A backup's header must also name `cluster`.
 pub(super) fn remove_oldest(
     newest: &Path,
     cluster: &[u8],
@@ -234,7 +235,7 @@ pub(super) fn remove_oldest(
         .filter(|name| is_generated_name(name) && belongs_to(&dir.join(name), cluster))
         .collect();
     backups.truncate(backups.len().saturating_sub(keep));
-    // A clock that was set back must not cost the newest one.
+    // If the clock was set back, the new backup may sort among the oldest.
     let newest_name = newest.file_name().and_then(|name| name.to_str());
     backups.retain(|name| Some(name.as_str()) != newest_name);
     removed.extend(backups);
@@ -244,14 +245,14 @@ pub(super) fn remove_oldest(
     Ok(removed)
 }
 
-/// Whether that is half a backup that nobody writes any more.
+/// Returns whether `name` is a partial backup with a generated name that no process is writing.
 fn is_abandoned(dir: &Path, name: &str) -> bool {
     name.strip_suffix(PARTIAL_SUFFIX)
         .is_some_and(is_generated_name)
         && File::open(dir.join(name)).is_ok_and(|file| lock(&file).is_ok())
 }
 
-/// Whether that is a backup of `cluster`.
+/// Returns whether the file at `path` has a backup header that names `cluster`.
 fn belongs_to(path: &Path, cluster: &[u8]) -> bool {
     let opened = File::open(path).ok().map(BackupReader::open);
     opened.is_some_and(|reader| reader.is_ok_and(|reader| reader.header().cluster == cluster))

@@ -1,4 +1,4 @@
-//! What a backup is, for people and programs.
+//! Describes a backup as JSON, and formats that description as text.
 
 use serde_json::{Value, json};
 use trellis_rpc::{ClusterId, pb};
@@ -6,7 +6,8 @@ use trellis_types::NodeId;
 
 use crate::utc;
 
-/// All that its head and end say.
+/// Describes a backup from its header and trailer. Without a trailer, the backup is incomplete and the job counts are
+/// omitted.
 pub(crate) fn to_json(
     name: &str,
     header: &pb::BackupHeader,
@@ -41,13 +42,13 @@ pub(crate) fn to_json(
     report
 }
 
-/// The cluster that it is of.
+/// Returns the ID of the cluster that wrote the backup, or `None` if the field is malformed.
 pub(crate) fn cluster_id(header: &pb::BackupHeader) -> Option<ClusterId> {
     let bytes = header.cluster[..].try_into().ok()?;
     Some(ClusterId(u128::from_be_bytes(bytes)))
 }
 
-/// Whose it is, how old, and what is in it.
+/// Formats the result of [`to_json`] for `backup info` and `backup verify`.
 pub(crate) fn format_info(report: &Value) -> String {
     let text = |key: &str| report[key].as_str().unwrap_or("unknown").to_owned();
     let age = utc::format_age(report["written_ms"].as_u64().unwrap_or_default());
@@ -75,7 +76,7 @@ pub(crate) fn format_info(report: &Value) -> String {
     )
 }
 
-/// What `save` has done.
+/// Formats the report of `backup save`, including the old backups that it deleted.
 pub(crate) fn format_saved(report: &Value) -> String {
     let mut text = format!(
         "{} jobs saved to {} in {} s ({} MiB)\n",

@@ -1,10 +1,12 @@
+//! Connects the Raft groups of `trellis local --groups` into one sharded cluster.
+
 use serde_json::json;
 use trellis_cli::client::{Client, Credentials};
 
 use crate::ports::Ports;
 
-/// Takes the second group and all further ones in, unless the first knows them. Each is named by one of its
-/// nodes.
+/// Adds the other groups to the routing table of the first, skipping those that it already lists. `groups` holds the
+/// ports of one node of each group.
 pub(super) fn connect(groups: &[Ports]) -> Result<(), String> {
     let Some((first, others)) = groups
         .split_first()

@@ -1,4 +1,4 @@
-//! `trellis local --apply`
+//! Applies the project file of `trellis local --apply`.
 
 use std::{
     io,

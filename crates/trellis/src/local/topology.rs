@@ -1,3 +1,5 @@
+//! Records the topology of a local cluster in its directory, and locks the directory while the cluster runs.
+
 use std::{
     fs::{self, File},
     io,
@@ -13,8 +15,8 @@ use crate::{
     ports::Ports,
 };
 
-/// What cannot be changed of a local cluster once it is formed: its nodes know each other by
-/// their ports. Kept beside the nodes' folders.
+/// The parameters of a local cluster that cannot change after its creation, because the nodes know each other by their
+/// ports. They are stored in [`TOPOLOGY_FILE`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Topology {
     base_port: u16,
@@ -33,7 +35,7 @@ fn is_one(groups: &u16) -> bool {
 
 const TOPOLOGY_FILE: &str = "local.toml";
 
-/// The name of something in the folder that no local cluster puts there.
+/// Returns the name of an entry in `dir` that does not belong to a local cluster, if there is one.
 fn find_foreign_file(dir: &Path) -> io::Result<Option<String>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -42,7 +44,7 @@ fn find_foreign_file(dir: &Path) -> io::Result<Option<String>> {
     };
     for item in entries {
         let name = item?.file_name().to_string_lossy().into_owned();
-        // Hidden ones come with mount points and home folders, as the nodes' own folders have it.
+        // Mount points and home directories contain hidden files. A node tolerates them in its data directory too.
         let is_expected =
             name.starts_with("node-") || name.starts_with('.') || name == "lost+found";
         if !is_expected {
@@ -52,7 +54,7 @@ fn find_foreign_file(dir: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-/// Looks whether all ports of a new cluster can be had.
+/// Checks that the ports of all nodes can be bound.
 fn check_ports_free(args: &LocalArgs) -> Result<(), Failure> {
     let ports =
         (0..args.nodes * args.groups).filter_map(|index| Ports::for_node(args.base_port, index));
@@ -69,16 +71,12 @@ fn check_ports_free(args: &LocalArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Says that the cluster runs, for as long as it lives; the kernel lets go of it when the process
-/// ends, however.
+/// An exclusive lock on the topology file, held while the cluster runs. The kernel releases it even if the process is
+/// killed.
 pub(super) struct ClusterLock(#[expect(dead_code, reason = "it is held, not looked at")] File);
 
-/// Writes down the shape of a new cluster, or compares it with that of one that is there; and takes
-/// care that nobody else runs it.
-///
-/// # Errors
-///
-/// As [`check`]; [`Exit::DataDir`] if the cluster runs already.
+/// Checks or creates the topology file with [`check_or_create`], and locks it. It fails with [`Exit::DataDir`] if the
+/// cluster is already running.
 pub(super) fn lock(args: &LocalArgs) -> Result<ClusterLock, Failure> {
     check_or_create(args)?;
     let dir = args.data_dir.display();
@@ -102,13 +100,14 @@ pub(super) fn lock(args: &LocalArgs) -> Result<ClusterLock, Failure> {
     }
 }
 
-/// Writes down the shape of a new cluster, and compares it with that of one that is there.
+/// Compares `args` with the stored topology, or stores the topology if the cluster is new.
 ///
 /// # Errors
 ///
-/// [`Exit::Config`] with one sentence if they differ, [`Exit::DataDir`] if the folder can't be used,
-/// [`Exit::Incompatible`] if something else is in it,
-/// [`Exit::System`] if a new cluster's ports are in use; then nothing is written.
+/// - [`Exit::Config`] if the topologies differ.
+/// - [`Exit::DataDir`] if the directory cannot be used.
+/// - [`Exit::Incompatible`] if the directory of a new cluster contains unrelated files.
+/// - [`Exit::System`] if a port of a new cluster is in use. Nothing is written in that case.
 fn check_or_create(args: &LocalArgs) -> Result<(), Failure> {
     let dir = &args.data_dir;
     let path = dir.join(TOPOLOGY_FILE);
@@ -136,7 +135,7 @@ fn check_or_create(args: &LocalArgs) -> Result<(), Failure> {
                     ),
                 ));
             }
-            // What a first start can't have is not to be all that the next one is allowed.
+            // Check the ports first. Once the topology is stored, a later start cannot choose others.
             check_ports_free(args)?;
             let text = toml::to_string(&requested).map_err(|error| dir_failure(&error))?;
             fs::create_dir_all(dir).map_err(|error| dir_failure(&error))?;

@@ -86,7 +86,7 @@ fn schema_section(title: &str, schema: &Value) -> String {
 }
 
 fn fields(schema: &Value) -> String {
-    // A struct with a flattened field.
+    // utoipa describes a struct with a flattened field as `allOf`.
     if let Some(parts) = schema["allOf"].as_array() {
         let describe = |part: &Value| match part.get("$ref") {
             Some(_) => format!("Includes the fields of {}.\n\n", type_of(part)),

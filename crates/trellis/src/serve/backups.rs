@@ -1,4 +1,7 @@
-//! Backups of this node, read from its state while it serves.
+//! Streams backups of a running node to the admin port.
+//!
+//! A backup captures the state between two log entries. A low-priority thread then writes it to a bounded channel while
+//! the node keeps serving. A node runs one backup at a time.
 
 use std::{
     fs,
@@ -22,28 +25,29 @@ use trellis_rpc::ClusterId;
 use trellis_store::{BackupMetadata, RocksStateStore};
 use trellis_types::NodeId;
 
-/// Pieces that wait for a slow reader: a few MiB each at most, usually much less.
+/// The capacity of the channel to the client. A chunk has a few MiB at most, and usually much less.
 const BUFFERED_CHUNKS_MAX: usize = 8;
 
-/// How far the thread that reads the state stands back behind those who answer clients.
+/// The nice increment of the backup thread, which gives priority to the threads that serve clients.
 const NICE: i32 = 10;
 
 /// The file in the data directory with the time of the last backup. It is hidden, because earlier releases refuse a new
 /// directory with other unknown files.
 const TIME_FILE: &str = ".last-backup";
 
-/// The node that is read from, and when that last came to something.
+/// Creates backups of this node, and records when a client last saved one.
 #[derive(Clone)]
 pub(crate) struct BackupSource {
     node: Arc<OnceLock<(Node, Arc<RocksStateStore>)>>,
+    /// Has one permit, so that only one backup runs at a time.
     permits: Arc<Semaphore>,
-    /// In seconds since 1970; 0 if no backup was kept.
+    /// The Unix time in seconds at which a client last saved a backup, or 0 if none has.
     last_saved: Arc<AtomicU64>,
     time_file: PathBuf,
 }
 
 impl BackupSource {
-    /// Without a node at first.
+    /// Reads the time of the last backup from `data_dir`. Backups are refused until [`Self::attach`] is called.
     pub(super) fn new(data_dir: &Path) -> Self {
         let time_file = data_dir.join(TIME_FILE);
         let last_saved = fs::read_to_string(&time_file)
@@ -57,17 +61,18 @@ impl BackupSource {
         }
     }
 
-    /// The node is there.
+    /// Enables backups, once the node has started.
     pub(super) fn attach(&self, node: Node, state: Arc<RocksStateStore>) {
-        // Set once, at the start.
+        // Startup calls this only once, so the slot is empty.
         let _ = self.node.set((node, state));
     }
 
-    /// When a backup was last kept, in seconds since 1970; 0 if none was.
+    /// Returns the Unix time at which a client last saved a backup of this node, or 0 if none has.
     pub(crate) fn last_saved_seconds(&self) -> u64 {
         self.last_saved.load(Ordering::Relaxed)
     }
 
+    /// Starts a backup and returns its chunks. Unless `stale` is set, the node first applies all acknowledged writes.
     async fn start_backup(&self, stale: bool) -> Result<BackupChunks, AdminError> {
         let retryable = |reason: String| AdminError {
             reason,
@@ -113,7 +118,7 @@ impl BackupSource {
             false => Ok(()),
         };
         let write = move || {
-            // Where it may not be lowered the backup is made all the same.
+            // The backup proceeds even if the priority cannot be lowered.
             let _ = rustix::process::nice(NICE);
             let mut send_chunk = |chunk| {
                 let sent = sender.blocking_send(chunk);
@@ -132,7 +137,7 @@ impl BackupSource {
     }
 }
 
-/// Of sixteen hexadecimal digits.
+/// Parses a node ID of 16 hexadecimal digits. Invalid text yields the ID 0.
 fn parse_node_id(hex: &str) -> NodeId {
     NodeId(u64::from_str_radix(hex, 16).unwrap_or_default())
 }
@@ -151,7 +156,7 @@ impl Backups for BackupSource {
         let now = now.map_or(0, |since| since.as_secs());
         self.last_saved.store(now, Ordering::Relaxed);
         let file = self.time_file.clone();
-        // The caller also answers probes, which a hanging disk must not block.
+        // Write in the background, because the caller also serves health probes, which a hanging disk must not block.
         drop(tokio::task::spawn_blocking(move || {
             let temporary = file.with_extension("new");
             let saved = fs::write(&temporary, format!("{now}\n"))

@@ -1,4 +1,4 @@
-//! What becomes of a node that was removed from its cluster and has `rejoin` set.
+//! Handles the removal of this node from its cluster when `rejoin` is set.
 
 use trellis_node::{Node, membership::FatalError};
 use trellis_store::rebuild_at_next_start;
@@ -9,8 +9,11 @@ use crate::{
     settings::Settings,
 };
 
-/// Stays without clients until it is told to stop, if it was removed while it took part: whoever removed it is about to
-/// stop it, and would not want it back. Else it was started again since, and joins anew with its next start.
+/// Idles or schedules a rebuild, depending on when the node was removed.
+///
+/// A node that was removed while it participated idles until it gets a stop signal. The operator is about to stop it,
+/// and exiting would let its supervisor restart it and bring it back. Otherwise the node was started after its removal.
+/// It then schedules a rebuild and exits, so that its next start joins as a new member.
 pub(super) async fn rejoin(
     node: &Node,
     settings: &Settings,

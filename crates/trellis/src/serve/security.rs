@@ -1,4 +1,4 @@
-//! Opens the certificates and tokens that protect a node's ports, so that a mistake in them is told at the start.
+//! Loads the certificates and tokens that protect a node's ports, so that errors in them are reported at startup.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -13,29 +13,27 @@ use crate::{
     settings::Settings,
 };
 
-/// What protects each port.
+/// The TLS state and access control of a node's ports.
 pub(crate) struct PortSecurity {
-    /// What carries bytes between nodes.
+    /// The transport between nodes, with its allow list and optional TLS.
     pub network: Arc<dyn Network>,
-    /// For clients that begin with TLS.
+    /// Performs the TLS handshakes of beanstalkd clients. `None` if there is no `tls:` listener.
     pub client_handshakes: Option<HandshakePool>,
-    /// Of all ports with TLS, for metrics.
+    /// The sources of metrics for the ports that use TLS.
     pub tls_monitors: Vec<PortMonitor>,
-    /// For the HTTP API.
     pub api_access: AccessControl,
-    /// For clients of Adf.QueueServer, which know no tokens.
+    /// Checks only `listen_allow`, because Adf.QueueServer clients do not support tokens.
     pub adf_access: AccessControl,
     admin_access: AccessControl,
+    /// The admin port's TLS state, and whether TLS is required.
     admin_tls: Option<(ServerTls, bool)>,
+    /// The HTTP API's TLS state, and whether TLS is required.
     api_tls: Option<(ServerTls, bool)>,
 }
 
 impl PortSecurity {
-    /// Reads all files that the settings name.
-    ///
-    /// # Errors
-    ///
-    /// [`Exit::Config`] with what is wrong in which file.
+    /// Reads the certificates and the token file. An invalid file yields [`Exit::Config`], with the name of its
+    /// setting.
     pub(crate) fn open(settings: &Settings) -> Result<Self, Failure> {
         let config_failure = |key: &'static str| {
             move |reason: String| {
@@ -102,7 +100,7 @@ impl PortSecurity {
         })
     }
 
-    /// Puts itself before the admin port.
+    /// Adds access control to the admin port, and TLS if it is configured.
     pub(crate) fn secure_admin(&self, admin: AdminPort) -> AdminPort {
         let admin = admin.with_access(self.admin_access.clone());
         match self.admin_tls.clone() {
@@ -111,7 +109,7 @@ impl PortSecurity {
         }
     }
 
-    /// Gives the port of the HTTP API its certificates.
+    /// Adds TLS to the port of the HTTP API, if it is configured.
     pub(crate) fn secure_api(&self, api: ApiPort) -> ApiPort {
         match self.api_tls.clone() {
             Some((tls, required)) => api.with_tls(tls, required),
@@ -120,7 +118,7 @@ impl PortSecurity {
     }
 }
 
-/// Says in the log what an operator may not have meant.
+/// Logs a warning if the admin port requires no token and is not bound to a loopback address.
 pub(super) fn warn_if_admin_is_open(settings: &Settings) {
     if settings.security.admin_token_policy == TokenPolicy::Nobody
         && !settings.admin_listen.ip().is_loopback()

@@ -1,4 +1,9 @@
-//! How the process ends, whatever holds it up.
+//! Makes the process exit in bounded time, with one reason and the matching exit code.
+//!
+//! A disk failure, damaged data or a panic ends the process from the thread that detects it. The first such thread
+//! mutes the log and prints its reason, and any later ones block, because their failures are probably consequences. A
+//! hanging disk or a full standard error can block the exit, so a watchdog thread enforces a deadline. It also covers a
+//! normal shutdown.
 
 use std::{
     fmt::Display,
@@ -13,16 +18,16 @@ use crate::{
     telemetry,
 };
 
-/// Ending in good order closes files and joins threads. One of them may hang with the disk.
+/// How long a normal exit may take. It closes files and joins threads, which can hang on a failed disk.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After a failure there is nothing to wait for.
+/// How long the process may take to exit after a fatal error.
 const FAILURE_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Resolving the symbols of a backtrace takes seconds on a busy machine. The thread keeps its locks meanwhile.
 const BACKTRACE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// From now on a failed disk and a defect end the process, each with its own code.
+/// Installs the hooks that end the process with [`Exit::Disk`] on a disk failure and with [`Exit::Defect`] on a panic.
 pub(super) fn install_failure_hooks() {
     trellis_consensus::set_fail_stop_hook(|reason| {
         begin_failure(Exit::Disk, FAILURE_EXIT_TIMEOUT);
@@ -45,7 +50,7 @@ pub(super) fn install_failure_hooks() {
         } else {
             default_hook(info);
         }
-        // A half-done step is nothing to go on from, and the other nodes carry on.
+        // A panic may leave state half updated, so the whole process exits. The other nodes continue without it.
         exit_with(
             Exit::Defect,
             "this is a bug in Trellis; the node is stopping",
@@ -53,7 +58,7 @@ pub(super) fn install_failure_hooks() {
     }));
 }
 
-/// The data folder is damaged and quarantined: ends the process.
+/// Ends the process after the store has found damage and quarantined the data directory.
 pub(super) fn on_damage(reason: &str) {
     begin_failure(Exit::Damaged, FAILURE_EXIT_TIMEOUT);
     exit_with(
@@ -62,8 +67,8 @@ pub(super) fn on_damage(reason: &str) {
     );
 }
 
-/// The first failure is the reason; what others meet until the process is gone are its consequences, and waits here for
-/// the end. An operator (and a supervisor's log) finds one reason, as the last line.
+/// Starts the exit watchdog and mutes the log, if this is the first fatal error. Any later caller blocks forever, so
+/// that the last line of the log gives a single reason.
 fn begin_failure(exit: Exit, timeout: Duration) {
     static FAILED: AtomicBool = AtomicBool::new(false);
     if FAILED.swap(true, Ordering::SeqCst) {
@@ -71,24 +76,26 @@ fn begin_failure(exit: Exit, timeout: Duration) {
             thread::park();
         }
     }
-    // Before the first word: standard error may be a pipe that is full and that nobody reads.
+    // Start the watchdog before printing anything, because standard error may be a full pipe that blocks.
     spawn_exit_watchdog(timeout, exit);
     telemetry::mute_logging();
 }
 
-/// Says the last line, and ends the process.
+/// Prints `reason` and exits the process.
 fn exit_with(exit: Exit, reason: impl Display) -> ! {
     telemetry::print_exit_reason(&Failure::new(exit, reason.to_string()));
     process::exit(exit as i32);
 }
 
-/// Lets the process end by itself, but not for long.
+/// Forces the process to exit with `exit` if it is still running after [`EXIT_TIMEOUT`].
 pub(super) fn limit_exit_time(exit: Exit) {
     spawn_exit_watchdog(EXIT_TIMEOUT, exit);
 }
 
-/// Ends the process after `within` if it has not ended by then. A disk that hangs may hold up
-/// `exit` itself (it runs destructors), so a second look ends it for good.
+/// Spawns a thread that exits the process after `timeout`.
+///
+/// `process::exit` runs exit handlers, which a hanging disk can block, so the thread aborts the process after a second
+/// `timeout`.
 fn spawn_exit_watchdog(timeout: Duration, exit: Exit) {
     let watchdog = thread::Builder::new()
         .name("trellis-end".to_owned())
@@ -121,15 +128,14 @@ mod tests {
         settings::Settings,
     };
 
-    /// Set for the process that is to fail: this very test, run again.
+    /// The environment variable that marks a child process, which runs the same test again in order to fail.
     const CHILD_VARIABLE: &str = "TRELLIS_TEST_FAILS";
 
-    /// Whether this is the process that is to fail.
     fn is_child() -> bool {
         std::env::var_os(CHILD_VARIABLE).is_some()
     }
 
-    /// The test of this name as a process that fails.
+    /// Returns a command that runs the test `name` in a child process.
     fn child_command(name: &str) -> Command {
         let (_, path) = module_path!().split_once("::").expect("a module");
         let mut command = Command::new(std::env::current_exe().expect("this program"));
@@ -145,7 +151,7 @@ mod tests {
         if is_child() {
             install_failure_hooks();
             let apply = thread::spawn(|| panic!("half a step"));
-            // The process is gone before this returns.
+            // The process exits before this returns.
             drop(apply.join());
             return;
         }
@@ -162,7 +168,7 @@ mod tests {
         );
     }
 
-    /// Log, state and snapshots have threads of their own, and all meet the broken disk in the same moment.
+    /// The log, the state store and snapshots have their own threads, which can all hit a broken disk at the same time.
     #[test]
     fn concurrent_disk_failures_print_one_reason_as_the_last_line() {
         const THREADS: usize = 8;
@@ -200,7 +206,7 @@ mod tests {
         }
     }
 
-    /// A supervisor that hangs, or a terminal's `| head` that has seen enough, keeps no node alive whose disk failed.
+    /// A hung supervisor or a closed pipe, as after `| head`, must not keep a node with a failed disk alive.
     #[test]
     fn a_failed_node_exits_even_if_stderr_is_closed_or_full() {
         if is_child() {
@@ -232,7 +238,7 @@ mod tests {
         drop(reader);
     }
 
-    /// Waits for the end; its exit code.
+    /// Waits up to 30 s for `child` to exit.
     fn wait_for_exit_code(mut child: process::Child) -> Option<i32> {
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {

@@ -1,28 +1,30 @@
+//! Maps Unix signals to the actions of a node.
+
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{Exit, Failure};
 
-/// What a person or a supervisor tells the process.
+/// The action that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SignalAction {
-    /// SIGTERM, SIGINT, SIGHUP (a closed terminal): stop. The first time in good order, the second time at once.
+    /// SIGTERM, SIGINT or SIGHUP. The first one starts a graceful shutdown, and the second stops the node immediately.
     Stop,
-    /// SIGUSR1: take no puts any more (beanstalkd's drain mode).
+    /// SIGUSR1, which starts beanstalkd's drain mode: the node refuses puts from its own clients.
     RefusePuts,
 }
 
-/// The signals that a node listens to.
+/// The signal streams of a node's process.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hang_up: Signal,
     refuse_puts: Signal,
-    /// SIGUSR2, SIGALRM: without a listener they would end the process at once.
+    /// SIGUSR2 and SIGALRM, which would terminate the process if they had no handler.
     _ignored: [Signal; 2],
 }
 
 impl Signals {
-    /// Listens from now on; none that comes later is lost.
+    /// Installs the signal handlers. A signal that arrives from now on is kept until [`Self::next`] is called.
     pub(crate) fn new() -> Result<Self, Failure> {
         let listen =
             |kind| signal(kind).map_err(|error| Failure::new(Exit::System, error.to_string()));
@@ -38,7 +40,7 @@ impl Signals {
         })
     }
 
-    /// The next one.
+    /// Waits for the next signal that is not ignored.
     pub(crate) async fn next(&mut self) -> SignalAction {
         tokio::select! {
             _ = self.terminate.recv() => SignalAction::Stop,

@@ -1,4 +1,4 @@
-//! Socket activation: a service manager listens for clients, and starts the node with its sockets.
+//! Socket activation: a service manager such as systemd listens for clients, and passes its sockets to the node.
 
 use std::{env, os::fd::OwnedFd, process};
 
@@ -6,14 +6,12 @@ use listenfd::ListenFd;
 
 use crate::exit::{Exit, Failure};
 
-/// The sockets that `LISTEN_FDS` speaks of, if `LISTEN_PID` says that they are for this process (sd_listen_fds(3)).
-/// beanstalkd takes the first of them only.
+/// Returns the sockets in `LISTEN_FDS`, if `LISTEN_PID` names this process (sd_listen_fds(3)). Unlike beanstalkd,
+/// Trellis uses all of them.
 ///
-/// # Errors
-///
-/// One of them is no stream socket that listens.
+/// It fails if one of them is neither a TCP nor a Unix stream socket.
 pub(super) fn inherited_sockets() -> Result<Vec<OwnedFd>, Failure> {
-    // The crate also takes what is meant for nobody in particular.
+    // The `listenfd` crate would also accept the sockets if `LISTEN_PID` is not set.
     let for_us = env::var("LISTEN_PID").is_ok_and(|pid| pid == process::id().to_string());
     if !for_us {
         return Ok(Vec::new());
@@ -21,7 +19,7 @@ pub(super) fn inherited_sockets() -> Result<Vec<OwnedFd>, Failure> {
     let mut fds = ListenFd::from_env();
     let mut sockets = Vec::with_capacity(fds.len());
     for index in 0..fds.len() {
-        // Each refuses what is the other's and leaves it there.
+        // Each `take_*` method fails for a socket of the other kind and leaves it in place.
         let tcp = fds.take_tcp_listener(index).ok().flatten();
         let socket = match tcp {
             Some(listener) => Some(OwnedFd::from(listener)),

@@ -1,4 +1,11 @@
-//! Puts a node together and keeps it until it ends.
+//! Assembles a node from its parts and runs it until it stops.
+//!
+//! The admin port and the HTTP listeners start first, so that probes get a response while storage is opened, which can
+//! take minutes. They reach the node through `OnceLock` slots, which are filled once it has booted. The beanstalkd
+//! frontend starts last.
+//!
+//! If the data directory is quarantined and cannot be opened, the process runs without a node until the directory is
+//! rebuilt. A *rebuild* moves the data to `evidence/`, so that the node joins its cluster as a new member.
 
 use std::{
     future::Future,
@@ -47,7 +54,7 @@ use crate::{
     settings::Settings,
 };
 
-/// Opens storage, starts the node, lets clients in, and waits for the end.
+/// Opens storage, starts the node and its frontends, and returns when the node has stopped.
 pub(super) async fn run(
     settings: Arc<Settings>,
     frontend: Frontend,
@@ -71,7 +78,6 @@ pub(super) async fn run(
         quarantine: quarantine.clone(),
         rebuild_requested: Arc::default(),
     });
-    // The registry is whole only when storage is open, and probes are answered before.
     let backups = BackupSource::new(&settings.data_dir);
     let collector = Arc::new(MetricsCollector::new(
         Arc::clone(&node_slot),
@@ -80,6 +86,7 @@ pub(super) async fn run(
         settings.connections_max,
         backups.clone(),
     ));
+    // The registry is filled only after the node has booted, but the admin port must respond before that.
     let registry_slot = Arc::new(OnceLock::new());
     let metrics = {
         let (quarantine, name) = (quarantine.clone(), settings.name.clone());
@@ -134,7 +141,8 @@ pub(super) async fn run(
     else {
         return Ok(());
     };
-    // However the folder came to be empty, and however far an earlier start has come with it.
+    // The check before opening looked only at the directory. An interrupted start may have left a log there that is
+    // still empty.
     let is_new = opened.log.last_index().is_none() && opened.state.durable_index().is_none();
     check_can_rejoin(&settings, is_new)?;
     let OpenStore {
@@ -174,7 +182,7 @@ pub(super) async fn run(
         node = boot_with(environment, parts) => node.map_err(boot_failure)?,
         () = wait_for_stop_signal(&mut signals) => return Ok(()),
     };
-    // A single node can serve at once, and must not report readiness before the client port is open.
+    // A single-node cluster can serve at once, but must not report readiness before the client port is open.
     node.set_listening(false);
     node.data_plane().metrics().register(&mut registry);
     let push_metrics = PushMetrics::default();
@@ -194,7 +202,7 @@ pub(super) async fn run(
     tokio::spawn(trellis_sqs::run_move_tasks(service.local().clone()));
     node.cluster()
         .set_peer_api(Arc::new(trellis_sqs::PeerService(service)));
-    // Set once, here.
+    // Only this function sets the slots, so these calls cannot fail.
     let _ = registry_slot.set(registry);
     let _ = node_slot.set(node.clone());
     let _ = cluster_slot.set(node.cluster().clone());
@@ -208,16 +216,17 @@ pub(super) async fn run(
     result
 }
 
-/// How often a process without a node looks whether its folder was rebuilt.
+/// How often a quarantined process checks whether its data directory has been rebuilt.
 const REBUILD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a rebuilding may take that has begun: some names are changed and synced.
+/// How long to wait for a running rebuild to unlock the data directory. A rebuild only renames a few files and syncs
+/// directories.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Opens the data folder; `None` if the process was told to stop meanwhile.
+/// Opens the data directory. Returns `None` if a stop signal arrives first.
 ///
-/// A quarantined folder is not opened. The process stays, so that probes and people can ask it
-/// why, and goes on when the folder is rebuilt.
+/// If a quarantine prevents opening it, the process keeps running so that the admin port can report the reason. It
+/// tries again once the directory is rebuilt.
 async fn open_store(
     settings: &Settings,
     signals: &mut Signals,
@@ -235,7 +244,7 @@ async fn open_store(
             .scaled_to_memory(settings.memory_bytes_max);
             move || Store::open(&dir, options)
         });
-        // A log of many GiB takes a while to read; nothing is lost by stopping meanwhile.
+        // Reading a log of many GiB takes a while, and stopping during that time loses nothing.
         let opened = tokio::select! {
             opened = opening => opened.map_err(|error| Failure::new(Exit::Defect, error.to_string()))?,
             () = wait_for_stop_signal(signals) => return Ok(None),
@@ -245,8 +254,8 @@ async fn open_store(
                 quarantine_sender.send_replace(None);
                 return Ok(Some(opened));
             }
-            // Whoever rebuilds the folder, this process or a command, is at it and is to be waited
-            // for: an end now would take its answer along.
+            // A rebuild, by this process or by `trellis rebuild`, still holds the directory's lock. Exiting now could
+            // drop the response to the rebuild request.
             Err(OpenError::InUse { .. })
                 if rebuild_started_at
                     .is_some_and(|since: Instant| since.elapsed() < REBUILD_TIMEOUT) =>
@@ -277,7 +286,7 @@ async fn open_store(
     }
 }
 
-/// Resolves when the folder is rebuilt, or begins to be.
+/// Waits until the quarantine no longer prevents opening `dir`, which means that a rebuild has started or finished.
 async fn wait_for_rebuild(dir: &Path) {
     let is_quarantined = || match Quarantine::read(dir) {
         Ok(marker) => marker.is_some_and(|marker| {
@@ -290,8 +299,8 @@ async fn wait_for_rebuild(dir: &Path) {
     }
 }
 
-/// A folder that was rebuilt belongs to a cluster. A node that knows nobody of it would form one
-/// of its own, without its jobs.
+/// Fails if a rebuilt node is about to start empty with no other node in its configuration. It would bootstrap a new
+/// cluster without its jobs, instead of rejoining the old one.
 fn check_can_rejoin(settings: &Settings, is_new: bool) -> Result<(), Failure> {
     let dir = &settings.data_dir;
     if is_new && has_evidence(dir) && !has_configured_peers(settings) {
@@ -307,7 +316,7 @@ fn check_can_rejoin(settings: &Settings, is_new: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether opening the folder would find nothing in it, a rebuilding that has begun included.
+/// Returns whether opening `dir` would yield an empty node, because it has no log or a rebuild is pending.
 fn will_open_empty(dir: &Path) -> bool {
     !dir.join("log").exists() || is_being_rebuilt(dir)
 }
@@ -315,7 +324,7 @@ fn will_open_empty(dir: &Path) -> bool {
 const NO_PEERS_ERROR: &str = "configuration: initial_members and join list no other node; a rebuilt node needs the members of the cluster \
      that it should rejoin";
 
-/// Whether the node would find its cluster with an empty folder.
+/// Returns whether `initial_members` or `join` lists another node, through which an empty node can find its cluster.
 fn has_configured_peers(settings: &Settings) -> bool {
     let has_other_members = settings
         .initial_members
@@ -324,7 +333,7 @@ fn has_configured_peers(settings: &Settings) -> bool {
     has_other_members || !settings.join.is_empty()
 }
 
-/// Waits for the end of a node that runs.
+/// Handles signals until the node has shut down, fails, or must exit for a rebuild.
 async fn run_until_stopped(
     node: &Node,
     control: &Arc<NodeControl>,
@@ -364,7 +373,7 @@ async fn run_until_stopped(
                 };
             }
             () = control.rebuild_requested.notified() => {
-                // Whoever asked for it is to hear of it first.
+                // Let the admin port send its response before the process exits.
                 tokio::time::sleep(REBUILD_EXIT_DELAY).await;
                 node.cluster().stop().await;
                 let reason = "rebuilding: restart this node to rejoin as a new member";
@@ -378,29 +387,31 @@ async fn run_until_stopped(
     }
 }
 
-/// Resolves at the first SIGTERM or SIGINT.
+/// Waits for SIGTERM, SIGINT or SIGHUP.
 pub(super) async fn wait_for_stop_signal(signals: &mut Signals) {
     while signals.next().await != SignalAction::Stop {}
 }
 
-/// Between noting that the folder is to be rebuilt and the end of the process.
+/// The time between scheduling a rebuild and stopping the node, in which the admin port can respond.
 const REBUILD_EXIT_DELAY: Duration = Duration::from_millis(300);
 
-/// How long clients of WebSockets may take to hear that this node stops.
+/// How long a drain waits for the WebSocket sessions of workers to close.
 const WEBSOCKET_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node may take to exit after `drain_timeout_s`. The shipped stop timeouts allow for this.
+/// How long a node may take to exit after `drain_timeout_s`. The stop timeouts in the shipped deployment files allow
+/// for this.
 const AFTER_DRAIN_MAX: Duration = Duration::from_secs(15);
 
-/// Makes the node ready to be stopped, within a bound, or to be rebuilt.
+/// Drains or rebuilds the node, in response to a signal or a request to the admin port.
 #[derive(Clone)]
 struct NodeControl {
     node_slot: Arc<OnceLock<Node>>,
     push: Arc<OnceLock<Push>>,
     drain_timeout: Duration,
     settings: Arc<Settings>,
-    /// Why there is no node.
+    /// The reason for the quarantine, while it prevents opening the data directory.
     quarantine: watch::Receiver<Option<String>>,
+    /// Notified when a rebuild has been scheduled for the next start, so that the process exits.
     rebuild_requested: Arc<Notify>,
 }
 
@@ -417,7 +428,7 @@ impl NodeControl {
         self.close(node).await;
     }
 
-    /// Closes all connections without waiting for running jobs.
+    /// Finishes the webhook deliveries in flight, then closes all connections without waiting for running jobs.
     async fn drain_now(&self) {
         let Some(node) = self.node_slot.get() else {
             return;
@@ -442,6 +453,10 @@ impl NodeControl {
         wait_for_sessions(WEBSOCKET_CLOSE_TIMEOUT).await;
     }
 
+    /// Rebuilds a quarantined node, and returns a message for the operator.
+    ///
+    /// If storage is not open, the data is moved at once. Otherwise the rebuild is scheduled for the next start, and
+    /// the process exits.
     async fn start_rebuild(&self) -> Result<String, String> {
         if !has_configured_peers(&self.settings) {
             return Err(NO_PEERS_ERROR.to_owned());
@@ -556,7 +571,7 @@ fn member_settings(settings: &Settings) -> MemberSettings {
     }
 }
 
-/// Why the node did not start, for person and supervisor.
+/// Converts an error that prevented the node from starting to a message and an exit code.
 fn boot_failure(error: BootError) -> Failure {
     let exit = match &error {
         BootError::Members(_) | BootError::NameMismatch { .. } => Exit::Config,
@@ -567,7 +582,7 @@ fn boot_failure(error: BootError) -> Failure {
     Failure::new(exit, error.to_string())
 }
 
-/// Why the node cannot go on, for person and supervisor.
+/// Converts an error that stopped a running node to a message and an exit code.
 fn fatal_failure(error: &FatalError) -> Failure {
     let exit = match error {
         FatalError::Hello(_) | FatalError::FeatureLevel(_) => Exit::Incompatible,

@@ -1,4 +1,4 @@
-//! What the node asks of storage, answered by the store.
+//! Implements the node's storage traits with `trellis_store`, and maps the store's errors to exit codes.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use trellis_types::{Epoch, NodeId};
 
 use crate::exit::{Exit, Failure};
 
-/// Who this node is, on its disk.
+/// Implements [`Identity`] with the record in the data directory.
 pub(super) struct DiskIdentity(pub(super) IdentityStore);
 
 impl Identity for DiskIdentity {
@@ -78,12 +78,12 @@ fn to_io(error: IdentityError) -> io::Error {
     }
 }
 
-/// The volume and what lies on it.
+/// Implements [`Disk`] for the data directory, with its log and state store.
 pub(super) struct Volume {
     pub(super) dir: PathBuf,
     pub(super) log: LogStore,
     pub(super) state: Arc<RocksStateStore>,
-    /// What a note in the folder said before this start.
+    /// The reason in the directory's quarantine file when the store was opened, if it had one.
     pub(super) quarantine_reason: Option<String>,
 }
 
@@ -91,7 +91,7 @@ impl Disk for Volume {
     fn space(&self) -> io::Result<DiskSpace> {
         let space = free_space(&self.dir)?;
         Ok(DiskSpace {
-            // What is taken in and not yet written has its room already.
+            // Space that pending writes and compactions will need does not count as free.
             free: space.free.saturating_sub(self.state.pending_disk_bytes()),
             total: space.total,
         })
@@ -137,11 +137,11 @@ impl Disk for Volume {
     }
 }
 
-/// Why the data folder can't be used, for person and supervisor.
+/// Converts an error in opening the data directory to an exit code and a message with advice.
 pub(crate) fn open_failure(error: OpenError) -> Failure {
     let is_full = matches!(&error, OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull);
     let exit = match &error {
-        // Another start may find room.
+        // Unlike `Exit::DataDir`, this code is not permanent: a later start may find free space.
         _ if is_full => Exit::Disk,
         OpenError::InUse { .. } | OpenError::Io { .. } => Exit::DataDir,
         OpenError::NewerFormat { .. }

@@ -1,4 +1,4 @@
-//! What systemd is told of a service of `Type=notify`: that it has started, that it stops, and that it lives.
+//! Sends readiness, shutdown and watchdog notifications to systemd, for a service of `Type=notify` (sd_notify(3)).
 
 use std::{
     env,
@@ -10,20 +10,20 @@ use std::{
     time::Duration,
 };
 
-/// The supervisor that started this process, if it wants to hear from it.
+/// The notification socket of the service manager. Without a socket, nothing is sent.
 #[derive(Clone)]
 pub(super) struct SystemdNotifier {
     socket: Option<Arc<(UnixDatagram, SocketAddr)>>,
 }
 
 impl SystemdNotifier {
-    /// As the environment says.
+    /// Uses the socket that `NOTIFY_SOCKET` names, if it is set.
     pub(super) fn from_env() -> Self {
         let name = env::var("NOTIFY_SOCKET").unwrap_or_default();
         Self::new(&name)
     }
 
-    /// `name` is a path, `@` and an abstract name, or empty.
+    /// `name` is a path, `@` followed by an abstract socket name, or empty for no socket.
     fn new(name: &str) -> Self {
         let address = match name.strip_prefix('@') {
             Some(name) => SocketAddr::from_abstract_name(name),
@@ -39,25 +39,28 @@ impl SystemdNotifier {
         }
     }
 
-    /// It stays now: storage is open and the node looks for its cluster, however long that takes, or it is quarantined and
-    /// waits for a person. From the first time on the watchdog hears that the runtime turns.
+    /// Reports that startup is complete. The first call also starts the watchdog pings.
+    ///
+    /// This does not mean that the node serves clients. It may still be waiting for its cluster, or be quarantined, and
+    /// neither wait has a time limit.
     pub(super) fn notify_ready(&self) {
         static WATCHDOG: Once = Once::new();
         self.send("READY=1");
         WATCHDOG.call_once(|| drop(tokio::spawn(self.clone().ping_watchdog())));
     }
 
-    /// Extends the unit's `TimeoutStopSec`, which does not know `drain_timeout_s`.
+    /// Extends the unit's `TimeoutStopSec`, which does not account for `drain_timeout_s`.
     pub(super) fn extend_stop_timeout(&self, limit: Duration) {
         self.send(&format!("EXTEND_TIMEOUT_USEC={}", limit.as_micros()));
     }
 
-    /// It was told to stop.
+    /// Reports that the node has stopped and the process is about to exit.
     pub(super) fn notify_stopping(&self) {
         self.send("STOPPING=1");
     }
 
-    /// Twice within each period that the watchdog allows.
+    /// Pings systemd's watchdog twice per period, if it is enabled. The pings show that the async runtime is still
+    /// running tasks.
     async fn ping_watchdog(self) {
         let period = env::var("WATCHDOG_USEC")
             .ok()

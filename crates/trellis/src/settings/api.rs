@@ -1,4 +1,4 @@
-//! Where clients over HTTP connect, and who may.
+//! Validates the settings of the HTTP API, including SQS, and of the Adf port.
 
 use std::net::SocketAddr;
 
@@ -13,25 +13,24 @@ use super::{
 };
 use crate::config::{Config, ConfigError, DEFAULT_API_LISTEN};
 
-/// The HTTP API of this node.
+/// The validated settings of the HTTP API.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ApiPortSettings {
-    /// Its address.
     pub address: SocketAddr,
-    /// Nobody asked for this address: if it is taken, the node goes on without the API.
+    /// Whether `address` is the default. If it is, and the port is in use, the node starts without the API.
     pub is_default: bool,
-    /// Who needs a token.
+    /// Which clients need a token.
     pub token_policy: TokenPolicy,
-    /// Names by which browsers may reach it.
+    /// The host names that are accepted without a token (`api_hosts`), which prevents DNS rebinding.
     pub hosts: Vec<String>,
-    /// What a million operations cost.
+    /// The price of a million queue operations, for usage reports.
     pub price_per_million: Option<f64>,
-    /// How queues are named to SQS clients.
+    /// The URL prefix, region and account in SQS queue URLs and ARNs.
     pub sqs: SqsSettings,
 }
 
 impl ApiPortSettings {
-    /// `None` if there is to be no API.
+    /// Returns `None` if the API is off, or if its default address overlaps with `listen` or `others`.
     pub(super) fn check(
         config: &Config,
         listen: &[Listen],
@@ -131,19 +130,18 @@ fn check_sqs(config: &Config) -> Result<SqsSettings, ConfigError> {
     })
 }
 
-/// The port for clients of Adf.QueueServer.
+/// The validated settings of the port for Adf.QueueServer clients.
 #[derive(Clone, Debug)]
 pub(crate) struct AdfPortSettings {
-    /// Its address.
     pub address: SocketAddr,
-    /// Names by which browsers may reach it.
+    /// The accepted host names (`api_hosts`), which prevents DNS rebinding.
     pub hosts: Vec<String>,
-    /// For those who pull over HTTP.
+    /// The wait time and visibility timeout of pulls over HTTP.
     pub pulls: AdfSettings,
 }
 
 impl AdfPortSettings {
-    /// `None` if there is to be none.
+    /// Returns `None` if the port is off. Its address must not overlap with `listen` or `others`.
     pub(super) fn check(
         config: &Config,
         listen: &[Listen],

@@ -1,4 +1,4 @@
-//! What a single value may be; each mistake names its key, what was found and what is allowed.
+//! Checks of individual settings and addresses. Each error names the key, its value and what was expected.
 
 use std::{
     net::{SocketAddr, ToSocketAddrs as _},
@@ -9,14 +9,15 @@ use std::{
 use super::Listen;
 use crate::config::ConfigError;
 
-/// Whether two listeners would want the same address.
+/// Returns whether two listeners would conflict. An unspecified address overlaps with any other on the same port, and
+/// port 0 with none.
 pub(super) fn overlaps(first: SocketAddr, second: SocketAddr) -> bool {
     let ips_overlap =
         first.ip() == second.ip() || first.ip().is_unspecified() || second.ip().is_unspecified();
     first.port() != 0 && first.port() == second.port() && ips_overlap
 }
 
-/// Clients, peers and the admin interface each need an address of their own.
+/// Checks that the client, peer and admin listeners do not overlap with each other.
 pub(super) fn check_distinct(
     listen: &[Listen],
     peers: SocketAddr,
@@ -43,8 +44,8 @@ pub(super) fn check_distinct(
     Ok(())
 }
 
-/// A tracing filter. One that names a target without a level is refused: it shows nothing else, and
-/// most likely a level was meant.
+/// Checks a `tracing` filter. A target without a level is rejected, because it is probably a misspelled level and would
+/// hide all other messages.
 pub(super) fn check_filter(filter: &str) -> Result<(), ConfigError> {
     const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
     let invalid = |found: String| {
@@ -78,7 +79,7 @@ pub(super) fn check_user(user: &str) -> Result<(), ConfigError> {
     }
 }
 
-/// This host's name, as a node is called that was given none.
+/// Returns the host name, which is the default name of a node.
 pub(super) fn host_name() -> String {
     rustix::system::uname()
         .nodename()
@@ -118,12 +119,13 @@ pub(super) fn in_range(key: &str, value: u64, min: u64, max: u64) -> Result<u64,
     }
 }
 
-/// A whole number of seconds that a socket option can hold: 1 s to 9 h.
+/// Checks a duration of 1 to 32,767 seconds (about 9 hours), which is the range that the keepalive socket options
+/// accept.
 pub(super) fn check_seconds(key: &str, value: u64) -> Result<Duration, ConfigError> {
     in_range(key, value, 1, 32_767).map(Duration::from_secs)
 }
 
-/// `HOST:PORT`; the host may be a DNS name and is not looked up here.
+/// Checks the syntax of `HOST:PORT`, without resolving the host.
 pub(super) fn check_host_port(key: &str, text: &str) -> Result<(), ConfigError> {
     let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty()
@@ -137,8 +139,8 @@ pub(super) fn check_host_port(key: &str, text: &str) -> Result<(), ConfigError> 
     }
 }
 
-/// The address that this node tells the others must lead to it from where they are. A name may; it
-/// is not looked up here.
+/// Checks that other nodes can reach the advertised address. It must not be unspecified, or loopback if one of `others`
+/// has a non-loopback IP address. Host names are accepted without being resolved.
 pub(super) fn check_peer_address<'a>(
     peer_address: &str,
     mut others: impl Iterator<Item = &'a String>,
@@ -163,8 +165,9 @@ pub(super) fn check_peer_address<'a>(
     }
 }
 
-/// Other machines must be able to connect to where this node listens for them. That something on this machine passes
-/// their connections on shows in another port.
+/// Fails if this node listens for peers only on loopback although one of `others` is on another machine.
+///
+/// If the advertised port differs from the port of `peer_listen`, a local proxy is assumed to forward the connections.
 pub(super) fn check_peer_listen<'a>(
     peer_listen: SocketAddr,
     peer_address: &str,
@@ -176,7 +179,7 @@ pub(super) fn check_peer_listen<'a>(
     if !peer_listen.ip().is_loopback() || port != Some(peer_listen.port()) {
         return Ok(());
     }
-    // Names are looked up in this case only; one that is not known yet may be anything.
+    // Host names are resolved only for this check. A name that does not resolve yet is not considered remote.
     let is_remote = |other: &&String| {
         let resolved = other
             .to_socket_addrs()
@@ -197,15 +200,17 @@ pub(super) fn check_peer_listen<'a>(
     }
 }
 
-/// The shortest lease with which the death of a leader costs no living node its clients, in milliseconds: until another
-/// one is heard, twice the longest election time-out may pass, and the time for two rounds of messages.
+/// Returns the shortest node lease with which the surviving nodes keep their clients when the leader fails. All values
+/// are in milliseconds.
+///
+/// A node may be without a leader for twice the maximum election timeout, plus two rounds of messages.
 pub(super) fn min_node_lease_ms(heartbeat: u64, election_max: u64) -> u64 {
     let leaderless_ms = election_max * 2 + heartbeat * 2 + 200;
-    // A node lets go at 0.8 of its lease.
+    // A node disconnects its clients after 0.8 of the lease without a leader (design 7.6).
     leaderless_ms * 5 / 4
 }
 
-/// An address to bind: `ADDR:PORT`; a host name is looked up now.
+/// Parses an `ADDR:PORT` to bind. A host name is resolved, and its first address is used.
 pub(super) fn resolve_address(key: &str, text: &str) -> Result<SocketAddr, ConfigError> {
     text.to_socket_addrs()
         .ok()
@@ -223,10 +228,11 @@ pub(super) fn resolve_address(key: &str, text: &str) -> Result<SocketAddr, Confi
         })
 }
 
-/// One `listen`: beanstalkd's `-l ADDR` and `-l unix:PATH`, or an address with its own port, with TLS or without.
+/// Parses one entry of `listen`: beanstalkd's `ADDR` or `unix:PATH`, or `ADDR:PORT` or `tls:ADDR:PORT`. A host name
+/// yields a listener for each of its addresses.
 pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<Listen>, ConfigError> {
     if let Some(address) = text.strip_prefix("tls:") {
-        // Named, because the other port is that of clients without.
+        // A TLS listener needs an explicit port, because the default one is for plaintext clients.
         let resolved = address
             .to_socket_addrs()
             .map(|resolved| resolved.map(Listen::Tls).collect::<Vec<_>>());
@@ -235,7 +241,7 @@ pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<Listen>, ConfigE
         return resolved.ok_or_else(|| ConfigError::new("listen", quoted(text), expected));
     }
     if let Some(path) = text.strip_prefix("unix:") {
-        // 107 bytes and a NUL fit the kernel's sockaddr_un.
+        // The path in the kernel's `sockaddr_un` holds 107 bytes and a NUL.
         return if (1..=107).contains(&path.len()) {
             Ok(vec![Listen::Unix(PathBuf::from(path))])
         } else {

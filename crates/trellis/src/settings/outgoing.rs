@@ -1,4 +1,4 @@
-//! What a node may send by itself.
+//! Validates the settings of webhooks and schedules.
 
 use trellis_push::{PushSettings, Timing, UrlPolicy};
 
@@ -7,6 +7,7 @@ use crate::config::{Config, ConfigError};
 
 pub(super) fn check(config: &Config, memory_bytes: u64) -> Result<PushSettings, ConfigError> {
     let zone = config.schedule_zone.trim();
+    // Parsing a fixed cron expression is only a way to validate the time zone.
     Timing::cron("@daily", zone).map_err(|_| {
         let expected = "a time zone such as Europe/Berlin or UTC";
         ConfigError::new("schedule_zone", quoted(zone), expected)

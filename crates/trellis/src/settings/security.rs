@@ -1,4 +1,4 @@
-//! Who may reach which port, who may do what there, and where there is TLS.
+//! Validates the allow lists and TLS settings of a node's ports, and the admin port's authentication.
 
 use std::path::{Path, PathBuf};
 
@@ -9,39 +9,41 @@ use trellis_types::{AllowList, Network, limits};
 use super::{Listen, checks::quoted};
 use crate::config::{Config, ConfigError};
 
-/// How the ports are protected.
+/// The validated security settings. The files that they name have not been read yet.
 #[derive(Clone, Debug)]
 pub(crate) struct SecuritySettings {
-    /// Networks from which clients may connect.
+    /// The networks from which beanstalkd and Adf clients may connect.
     pub listen_allow: AllowList,
-    /// Networks whose client connections start with a PROXY header; empty for none.
+    /// The networks whose client connections start with a PROXY header. Empty means none.
     pub proxy_protocol_from: AllowList,
-    /// Networks from which other nodes may.
+    /// The networks from which other nodes may connect.
     pub peer_allow: AllowList,
-    /// Networks from which the admin port may be reached.
+    /// The networks from which the admin port accepts connections.
     pub admin_allow: AllowList,
-    /// Who needs a token there.
+    /// Which clients of the admin port need a token.
     pub admin_token_policy: TokenPolicy,
-    /// The file with the tokens.
+    /// The token file, which the admin port and the HTTP API share.
     pub admin_access: Option<PathBuf>,
-    /// TLS between nodes; `None` without.
+    /// `None` if TLS between nodes is off.
     pub peer_tls: Option<PeerTlsSettings>,
-    /// TLS for clients: the folder with the certificate, and what they have to show.
+    /// The certificate directory of the `tls:` listeners, and whether clients must present a certificate. `None` if
+    /// there is no such listener.
     pub client_tls: Option<(PathBuf, ClientCertificates)>,
-    /// TLS on the admin port: the folder with the certificate, and whether there is anything without.
+    /// The certificate directory of the admin port, and whether TLS is required. `None` if TLS is off.
     pub admin_tls: Option<(PathBuf, bool)>,
-    /// The same on the port of the HTTP API.
+    /// The certificate directory of the HTTP API, and whether TLS is required. `None` if TLS is off.
     pub api_tls: Option<(PathBuf, bool)>,
 }
 
-/// TLS between nodes.
+/// The settings of TLS between nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerTlsSettings {
-    /// The folder with certificate, key and CAs.
+    /// The directory with the node's certificate and key, and the CAs of its peers.
     pub dir: PathBuf,
-    /// For one of these the others' certificates must be valid; for the host that is called if there are none.
+    /// A peer's certificate must be valid for one of these names or, if the list is empty, for the host that was
+    /// dialed.
     pub names: Vec<String>,
-    /// Whether there is anything without.
+    /// Whether plaintext connections are refused.
     pub required: bool,
 }
 

@@ -1,5 +1,8 @@
+//! Tests of the validation of settings.
+
 use super::*;
 
+/// Validates the defaults after `change`. Like `trellis config check`, it treats a warning as an error.
 fn check(change: impl FnOnce(&mut Config)) -> Result<Settings, String> {
     let mut config = Config {
         name: "trellis-0".to_owned(),
@@ -104,7 +107,7 @@ fn duplicate_addresses_are_rejected() {
     );
 }
 
-/// An upgrade must stop no node for the sake of a port that nobody asked for.
+/// An upgraded node must not fail to start because of a port that the operator never configured.
 #[test]
 fn a_port_conflict_disables_the_api_only_on_its_default_address() {
     let api_with = |change: fn(&mut Config)| check(change).expect("valid settings").api;
@@ -128,7 +131,7 @@ fn a_port_conflict_disables_the_api_only_on_its_default_address() {
     assert!(!open.expect("an API").is_default);
 }
 
-/// Recorded in the membership, such an address is each reader's own machine.
+/// The membership stores this address, and each other node would take it for its own machine.
 #[test]
 fn an_unreachable_peer_address_is_rejected() {
     let expected = "expected the HOST:PORT at which other nodes can reach this node; peer_address defaults to this node's entry in initial_members, or else to peer_listen";
@@ -163,7 +166,7 @@ fn an_unreachable_peer_address_is_rejected() {
     assert!(members("10.0.0.1:11301").is_ok());
 }
 
-/// The default, when only the members were written down.
+/// This happens if `initial_members` is set and `peer_listen` keeps its default.
 #[test]
 fn a_loopback_peer_listener_with_remote_members_causes_a_warning() {
     let check = |listen: &str, own: &str, other: &str| {
@@ -185,7 +188,7 @@ fn a_loopback_peer_listener_with_remote_members_causes_a_warning() {
         check("0.0.0.0:11301", own, other),
         check("127.0.0.1:11301", "localhost:11301", "localhost:11311"),
         check("127.0.0.1:11301", "127.0.0.1:11301", "127.0.0.2:11301"),
-        // Something on this machine passes connections on, with encryption for instance.
+        // The different port implies a local proxy that forwards the connections, for example to add encryption.
         check("127.0.0.1:11301", "10.0.0.1:21301", other),
     ] {
         assert!(accepted.is_ok(), "{accepted:?}");
@@ -199,7 +202,7 @@ fn the_example_for_admin_listen_is_a_loopback_address() {
     assert!(result.ends_with("for example 127.0.0.1:11302"), "{result}");
 }
 
-/// Followers wait for `election_max_ms` before they vote for another, and as long again at most before they stand.
+/// Followers wait `election_max_ms` before they vote for another node, and up to as long again before they campaign.
 #[test]
 fn a_node_lease_too_short_for_a_failover_causes_a_warning() {
     let lease = |lease_ms, election_ms| {
@@ -306,7 +309,7 @@ fn incomplete_security_settings_are_rejected() {
     );
     let listen = |config: &mut Config| config.listen = vec!["tls:127.0.0.1:11304".into()];
     assert_rejected(listen, "tls_dir");
-    // The port of those without TLS would be meant.
+    // Without an explicit port, the listener would use the plaintext port.
     assert_rejected(
         |config| config.listen = vec!["tls:127.0.0.1".into()],
         "listen",

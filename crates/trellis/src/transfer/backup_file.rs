@@ -1,3 +1,5 @@
+//! Reads the jobs of a backup file for an import or export.
+
 use std::{
     collections::BTreeMap,
     fs::File,
@@ -19,17 +21,17 @@ use super::{
 };
 use crate::{backup::backup_failure, exit::Failure};
 
-/// The bodies of a backup, read block by block.
+/// Reads job bodies from a backup, one block at a time.
 pub(super) struct BackupBodies {
     name: String,
     reader: BackupReader<BufReader<File>>,
-    /// Where each block begins.
+    /// The byte offset of each block, by block number.
     block_offsets: BTreeMap<u64, u64>,
     cached_block: (u64, Vec<pb::BackupRecord>),
 }
 
-/// Reads and checks all of a backup; bodies stay where they are. A damaged one is refused, or, to salvage what is left
-/// of it, read but for its damaged blocks.
+/// Reads and verifies a whole backup, without keeping the bodies in memory. Damage is an error unless `salvage` is set,
+/// in which case damaged blocks are skipped and reported.
 pub(super) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<FileSource, Failure> {
     let name = path.display().to_string();
     let to_failure = |error: BackupError| backup_failure(&name, &error);
@@ -57,7 +59,8 @@ pub(super) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
                 | BackupError::Aborted(_)),
             ) if salvage => {
                 damages.push(format!("{name} {error}"));
-                // Behind a damaged block the next one may be whole. If that isn't there, nothing tells where one begins.
+                // The block after a damaged one may be intact. After two damaged blocks in a row, or a truncation, the
+                // next block cannot be located.
                 if !previous_was_intact || !matches!(error, BackupError::Damaged { .. }) {
                     break;
                 }
@@ -104,7 +107,7 @@ pub(super) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
                     _ => 0,
                 };
                 let header = to_binlog_header(&job, clock);
-                // A plain copy has no trailer.
+                // A plain job has no trailer, so its checksum covers only the body.
                 let crc = match job.trailer_bytes {
                     0 => crc,
                     _ => crc32c::crc32c(&record.body[..header.body_bytes as usize]),
@@ -122,12 +125,12 @@ pub(super) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
             }
         }
     }
-    // The name may be in a damaged block, and the damage is reported.
+    // If the backup is damaged, a missing tube may be in a lost block. The damage is reported instead.
     if damages.is_empty() {
         check_tubes(path, tubes, |name| managed.has_tube(name))?;
     }
     jobs.iter_mut().for_each(|job| managed.fill_in_ttr(job));
-    // Stable: all others stay in the order of the file.
+    // Buried jobs go last, in order of burial. The sort is stable, so the others keep their order in the file.
     jobs.sort_by_key(|job| (job.header.state == State::Buried, job.order));
     Ok(FileSource {
         jobs,
@@ -143,7 +146,7 @@ pub(super) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
 }
 
 impl BackupBodies {
-    /// A job's body and its trailer.
+    /// Returns a job's body and its trailer.
     pub(super) fn read(
         &mut self,
         job: &LoggedJob<BodyPosition>,

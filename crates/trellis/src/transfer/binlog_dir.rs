@@ -1,3 +1,5 @@
+//! Reads the jobs in the binlog directory of a stopped beanstalkd.
+
 use std::{
     fs::{self, File},
     io::{self, Read as _},
@@ -17,18 +19,18 @@ use super::{
     managed::ManagedMetadata,
 };
 
-/// Bytes of a log file that are read at once.
+/// The size of each read from a binlog file.
 const READ_BYTES: usize = 1024 * 1024;
 
-/// The bodies in a log folder.
+/// Reads job bodies from a binlog directory.
 pub(super) struct BinlogBodies {
     path: PathBuf,
     open_file: Option<(u64, File)>,
-    /// Keeps a beanstalkd from starting meanwhile.
+    /// Prevents beanstalkd from starting in the directory during the import.
     _lock: Option<File>,
 }
 
-/// Reads all records in the log folder of a beanstalkd that does not run. Bodies stay where they are, and nothing is changed.
+/// Replays all binlog files in `path`, without changing them or keeping the bodies in memory.
 pub(super) fn read(path: &Path, tubes: &[TubeName]) -> Result<FileSource, Failure> {
     let to_failure = |error: io::Error| {
         Failure::new(
@@ -126,7 +128,8 @@ pub(super) fn read(path: &Path, tubes: &[TubeName]) -> Result<FileSource, Failur
     if damages.is_empty() {
         check_tubes(path, tubes, |name| jobs.iter().any(|job| job.tube == *name))?;
     }
-    // By tube: a target is told each time that it changes.
+    // Group the jobs by tube, because each change of tube costs a `use` command. Within a tube, buried jobs go last, in
+    // order of burial.
     jobs.sort_by(|left, right| {
         let sort_key = |job: &LoggedJob<BodyPosition>| match job.header.state {
             State::Buried => (1, job.order),
@@ -148,7 +151,6 @@ pub(super) fn read(path: &Path, tubes: &[TubeName]) -> Result<FileSource, Failur
 }
 
 impl BinlogBodies {
-    /// A job's body.
     pub(super) fn read(&mut self, job: &LoggedJob<BodyPosition>) -> Result<Bytes, Failure> {
         let BodyPosition {
             file_or_block: file,
@@ -164,7 +166,7 @@ impl BinlogBodies {
             Some((number, handle)) if number == file => handle,
             _ => File::open(&path).map_err(to_failure)?,
         };
-        // The bytes were there when the folder was read.
+        // The replay has already read this many bytes here, so the length is not corrupt.
         let mut body = vec![0; job.header.body_bytes as usize];
         handle
             .read_exact_at(&mut body, offset)
@@ -174,7 +176,7 @@ impl BinlogBodies {
     }
 }
 
-/// The numbers of the folder's log files, in order.
+/// Returns the numbers of the directory's `binlog.N` files, in ascending order.
 pub(super) fn file_numbers(path: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(path)? {
@@ -191,7 +193,8 @@ pub(super) fn file_numbers(path: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// beanstalkd holds a lock on `lock` while it runs. A copied folder may lack that file.
+/// Takes a shared lock on the `lock` file, which fails while beanstalkd runs in the directory. Returns `None` if the
+/// file cannot be opened, because a copied directory may lack it.
 pub(super) fn lock(path: &Path) -> Result<Option<File>, Failure> {
     let Ok(file) = File::open(path.join("lock")) else {
         return Ok(None);

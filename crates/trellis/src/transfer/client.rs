@@ -1,3 +1,5 @@
+//! A blocking beanstalkd client with pipelining, for imports.
+
 use std::{
     fmt,
     io::{self, Read as _, Write as _},
@@ -15,23 +17,24 @@ use trellis_wire::beanstalk::{
 
 use super::endpoint::{Connection, Endpoint, Stream};
 
-/// How long an answer may take. A node without a majority says so after `commit_timeout_ms`, 5 s.
+/// How long to wait for a reply. This is well above the 5 s after which, by default, a node without a majority reports
+/// an error.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a server may take to end a connection.
+/// How long to wait for the server to close the connection after `quit`.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection to a beanstalkd or to a node, on which many things are asked at once.
+/// A connection to a beanstalkd server or a Trellis node.
 pub(super) struct BeanstalkClient {
     pub(super) address: String,
     stream: Box<dyn Stream>,
     socket: TcpStream,
     decoder: ReplyDecoder,
-    /// Why not all was sent.
+    /// The error of the latest send. It is reported only if replies are missing.
     send_error: Option<io::Error>,
 }
 
-/// A connection that is of no use any more. What was asked and not answered may have been done.
+/// A connection failed, or the server sent an unexpected reply. Requests without a reply may have been executed.
 #[derive(Debug)]
 pub(super) struct ServerError(pub String);
 
@@ -41,20 +44,20 @@ impl fmt::Display for ServerError {
     }
 }
 
-/// What `stats-job` tells of a job, as far as it goes along.
+/// The fields of `stats-job` that an import needs.
 #[derive(Clone, Debug)]
 pub(super) struct JobStats {
     pub tube: TubeName,
     pub state: State,
     pub priority: Priority,
-    /// The delay last asked for.
+    /// The delay given in the latest `put` or `release`.
     pub delay: Seconds,
-    /// Whole seconds until a delayed job is ready, cut off.
+    /// The seconds until a delayed job becomes ready, rounded down.
     pub time_left: u32,
     pub ttr: Seconds,
 }
 
-/// Where a job is in its life.
+/// The state of a job, as reported by `stats-job`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Ready,
@@ -93,16 +96,19 @@ impl BeanstalkClient {
         })
     }
 
-    /// Says goodbye: a queue takes a lost connection for the failure of each message that it had.
+    /// Sends `quit` and waits for the connection to close. A managed queue would count a plain disconnect as a failure
+    /// of each reserved message.
     pub(super) fn quit(&mut self) {
         self.send(&[Request::Quit]);
-        // All is as well if it does not answer soon.
+        // Errors and timeouts do not matter here, because the connection is no longer needed.
         let _ = self.socket.set_read_timeout(Some(QUIT_TIMEOUT));
         let _ = io::copy(&mut self.stream, &mut io::sink());
     }
 
-    /// Asks all of it and then listens, so either the requests or the replies must be small. What was answered before
-    /// a connection broke is in `replies`.
+    /// Sends all requests, then appends their replies to `replies`. After an error, `replies` has those that arrived
+    /// before it.
+    ///
+    /// Nothing is read while sending, so either the requests or the replies must be small.
     pub(super) fn pipeline_into(
         &mut self,
         requests: &[Request],
@@ -112,8 +118,8 @@ impl BeanstalkClient {
         self.receive(requests.len(), replies)
     }
 
-    /// Asks and does not listen yet. Who has closed the connection may have answered a part before, so that is found out
-    /// when it is listened to.
+    /// Sends requests without reading. An error is deferred to [`Self::receive`], because the server may have answered
+    /// some requests before it closed the connection.
     pub(super) fn send(&mut self, requests: &[Request]) {
         let mut bytes = BytesMut::new();
         for request in requests {
@@ -126,7 +132,7 @@ impl BeanstalkClient {
             .err();
     }
 
-    /// Takes in so many replies.
+    /// Reads `count` replies and appends them to `replies`.
     pub(super) fn receive(
         &mut self,
         count: usize,
@@ -160,20 +166,20 @@ impl BeanstalkClient {
         Ok(())
     }
 
-    /// The same for who has no use for half of the replies.
+    /// Like [`Self::pipeline_into`], but returns all replies or none.
     pub(super) fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<Reply>, ServerError> {
         let mut replies = Vec::with_capacity(requests.len());
         self.pipeline_into(requests, &mut replies)?;
         Ok(replies)
     }
 
-    /// One question.
+    /// Sends one request and returns its reply.
     pub(super) fn call(&mut self, request: Request) -> Result<Reply, ServerError> {
         let mut replies = self.pipeline(&[request])?;
         Ok(replies.pop().unwrap_or(Reply::InternalError))
     }
 
-    /// What `stats` says under `key`.
+    /// Returns the numeric value of `key` in the server's `stats`.
     pub(super) fn stat(&mut self, key: &str) -> Result<u64, ServerError> {
         let reply = self.call(Request::Stats)?;
         let Reply::Ok(yaml) = &reply else {
@@ -184,7 +190,7 @@ impl BeanstalkClient {
         number.ok_or_else(|| self.error(&format!("its stats lack {key}")))
     }
 
-    /// What it knows of these jobs; `None` for those that are gone.
+    /// Runs `stats-job` for each ID. The result is `None` for a job that does not exist.
     pub(super) fn job_stats(
         &mut self,
         ids: impl Iterator<Item = JobId>,
@@ -194,7 +200,7 @@ impl BeanstalkClient {
         self.parse_job_replies(&replies)
     }
 
-    /// Answers to `stats-job`.
+    /// Parses replies to `stats-job`.
     pub(super) fn parse_job_replies(
         &self,
         replies: &[Reply],
@@ -210,7 +216,7 @@ impl BeanstalkClient {
         stats.collect()
     }
 
-    /// A job's tube and body, if it is there: what makes it equal to another one.
+    /// Returns the tube and body of a job, if it exists. They are used to check that a copy matches its original.
     pub(super) fn tube_and_body(
         &mut self,
         job: JobId,
@@ -223,7 +229,7 @@ impl BeanstalkClient {
         }
     }
 
-    /// True if it was there and nobody else had it.
+    /// Deletes a job. Returns false if it does not exist or another client has reserved it.
     pub(super) fn delete(&mut self, job: JobId) -> Result<bool, ServerError> {
         match self.call(Request::Delete(job))? {
             Reply::Deleted => Ok(true),
@@ -232,7 +238,7 @@ impl BeanstalkClient {
         }
     }
 
-    /// For an answer that the protocol doesn't have there, such as `INTERNAL_ERROR`.
+    /// Builds the error for a reply that the import cannot handle, such as `INTERNAL_ERROR`.
     pub(super) fn unexpected(&self, command: &str, reply: &Reply) -> ServerError {
         let mut line = BytesMut::new();
         reply.encode_line(&mut line);

@@ -1,3 +1,6 @@
+//! Copies batches of jobs to the target, for imports from any source. It also handles reconnects, progress and the
+//! final report.
+
 use std::{
     fmt, mem,
     sync::{
@@ -28,29 +31,28 @@ use crate::{
     progress::Progress,
 };
 
-/// How long a server may be away, or refuse jobs, before a move ends.
+/// How long a server may be unreachable, or reject jobs, before the import fails.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
-/// Between two tries.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Puts jobs into the target and keeps account of them, wherever they come from.
+/// Copies jobs to the target and records the outcome for each.
 pub(super) struct Copier {
     pub(super) progress_file: ProgressFile,
     pub(super) report: Report,
     pub(super) progress: Progress,
     started: Instant,
     interrupt_flag: Arc<AtomicBool>,
-    /// Since when nothing has been moved because of a server.
+    /// When a server error first interrupted the import. It is cleared whenever a job is moved.
     failing_since: Option<Instant>,
 }
 
-/// Why a move stops here.
+/// Why a step of the import failed.
 #[derive(Debug)]
 pub(super) enum CopyError {
-    /// For as long as a server is away or refuses jobs.
+    /// A server is unreachable or rejects jobs. The import reconnects and continues.
     Transient(ServerError),
-    /// For good.
+    /// The import must stop.
     Fatal(Failure),
 }
 
@@ -78,8 +80,11 @@ impl Copier {
         })
     }
 
-    /// Copies jobs into the target. Returns why some are not there, if so; those that are stand among the twins of
-    /// `notes`.
+    /// Puts jobs into the target, and buries those that were buried. The copied jobs become pending moves in the
+    /// progress file.
+    ///
+    /// If some jobs were not copied, the error is returned as `Ok(Some(_))`, so that the caller can first complete the
+    /// others.
     pub(super) fn copy(
         &mut self,
         target: &mut Target,
@@ -121,7 +126,9 @@ impl Copier {
         Ok(error)
     }
 
-    /// Copies the jobs of one queue through the import route; `messages` has the form of each for that route.
+    /// Copies the messages of one queue through the HTTP import route. `messages[i]` is the request form of `jobs[i]`.
+    ///
+    /// Retries use the same idempotency key, so they create no duplicates.
     pub(super) fn import_messages(
         &mut self,
         api: &Client,
@@ -180,7 +187,7 @@ impl Copier {
         rejection.map_or(Ok(()), |reason| Err(Failure::new(Exit::Failed, reason)))
     }
 
-    /// So many more are where they belong, and about so many are to come.
+    /// Records that `jobs` more jobs were moved and about `remaining` are left, and updates the progress line.
     pub(super) fn record_moved(&mut self, jobs: u64, remaining: u64) {
         self.report.moved += jobs;
         if jobs > 0 {
@@ -203,7 +210,8 @@ impl Copier {
         });
     }
 
-    /// Tries until `connect` succeeds; ends the move if nothing has got on for too long.
+    /// Retries `connect` until it succeeds. Fails on an interrupt, or if no job has been moved for [`OUTAGE_MAX`] since
+    /// the first error.
     pub(super) fn reconnect<T>(
         &mut self,
         mut last_error: ServerError,
@@ -233,7 +241,7 @@ impl Copier {
         Ok(())
     }
 
-    /// Prints what came of it.
+    /// Prints the final report, and returns `result`.
     pub(super) fn print_report(
         mut self,
         result: Result<(), Failure>,

@@ -1,4 +1,4 @@
-//! Connections to the beanstalkd ports in `--from` and `--to`.
+//! Connects to the beanstalkd ports given in `--from` and `--to`.
 
 use std::{
     fmt,
@@ -15,10 +15,10 @@ use crate::args::ImportArgs;
 /// How long one address may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A server, or several nodes of one cluster.
+/// The address of a server, or the addresses of several nodes of one cluster.
 #[derive(Clone, Copy)]
 pub(super) struct Endpoint<'a> {
-    /// HOST:PORT or tls:HOST:PORT, separated by commas.
+    /// Addresses of the form `HOST:PORT` or `tls:HOST:PORT`, separated by commas.
     list: &'a str,
     ca: Option<&'a Path>,
 }
@@ -28,7 +28,7 @@ pub(super) trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
 pub(super) struct Connection {
-    /// HOST:PORT
+    /// The address that accepted the connection, as `HOST:PORT`.
     pub(super) address: String,
     pub(super) stream: Box<dyn Stream>,
     /// The socket under `stream`, for changing its timeouts.
@@ -59,7 +59,7 @@ impl<'a> Endpoint<'a> {
     }
 
     fn open(self, address: &str, timeout: Duration) -> io::Result<Connection> {
-        // `tls:11300` is a host named tls.
+        // `tls:11300` has no second colon, so it means port 11300 of a host named `tls`.
         let tls_target = address
             .strip_prefix("tls:")
             .and_then(|rest| Some((rest, rest.rsplit_once(':')?.0)));

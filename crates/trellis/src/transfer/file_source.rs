@@ -1,3 +1,5 @@
+//! The jobs of a backup or a binlog directory. Their metadata is in memory, and their bodies are read on demand.
+
 use std::path::Path;
 
 use bytes::Bytes;
@@ -10,26 +12,27 @@ use super::{
 };
 use crate::exit::{Exit, Failure};
 
-/// Jobs that lie in files, and stay there.
+/// The jobs that were read from files. The files are not modified.
 pub(super) struct FileSource {
-    /// In the order in which their bodies are read best; the buried last, in the order of their burial.
+    /// Ordered for efficient transfer. The buried jobs of a tube follow its other jobs, in order of burial.
     pub(super) jobs: Vec<LoggedJob<BodyPosition>>,
-    /// What can't be read, one sentence each.
+    /// A description of each part that could not be read.
     pub(super) damages: Vec<String>,
     pub(super) bodies: BodyReader,
-    /// Empty for a beanstalkd log.
+    /// Empty for a binlog.
     pub(super) managed: ManagedMetadata,
 }
 
 impl FileSource {
-    /// What is lost if the selected tubes are copied as plain jobs.
+    /// Describes what is lost if the selected tubes are copied as plain jobs.
     pub(super) fn losses_as_plain_jobs(&self, tubes: &[TubeName]) -> Vec<String> {
         self.managed
             .losses(self.managed.selected(tubes), &self.jobs, |_| false)
     }
 }
 
-/// Refuses a list of `--tube` of which the source has none. One may be missing just because it was empty.
+/// Fails if none of the tubes named with `--tube` exists in the source. If only some are missing, it prints a warning,
+/// because they may simply have been empty.
 pub(super) fn check_tubes(
     source: &Path,
     wanted: &[TubeName],
@@ -49,12 +52,12 @@ pub(super) fn check_tubes(
     Err(Failure::new(Exit::Failed, reason))
 }
 
-/// Where a body is, and its checksum.
+/// Where a job's body is stored, and its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BodyPosition {
-    /// Of a log file, or of a backup's block.
+    /// The number of the binlog file or backup block.
     pub(super) file_or_block: u64,
-    /// Byte in that file, or record of that block.
+    /// The byte offset in that file, or the record index in that block.
     pub(super) offset: u64,
     pub(super) crc: u32,
 }
@@ -65,7 +68,7 @@ pub(super) enum BodyReader {
 }
 
 impl BodyReader {
-    /// A job's body.
+    /// Reads a job's body, without its trailer.
     pub(super) fn read(&mut self, job: &LoggedJob<BodyPosition>) -> Result<Bytes, Failure> {
         match self {
             Self::Binlog(bodies) => bodies.read(job),
@@ -73,7 +76,7 @@ impl BodyReader {
         }
     }
 
-    /// The metadata behind a job's body.
+    /// Reads the metadata that is stored after a message's body. It is empty for a binlog.
     pub(super) fn trailer(&mut self, job: &LoggedJob<BodyPosition>) -> Result<Bytes, Failure> {
         match self {
             Self::Binlog(_) => Ok(Bytes::new()),
@@ -82,7 +85,6 @@ impl BodyReader {
     }
 }
 
-/// What jobs there are, by state.
 pub(super) fn count_by_state<'a>(
     jobs: impl Iterator<Item = &'a LoggedJob<BodyPosition>>,
 ) -> JobCounts {

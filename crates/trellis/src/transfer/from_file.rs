@@ -1,3 +1,9 @@
+//! Imports the jobs of a backup or a binlog directory into a running server or a new backup.
+//!
+//! Messages of managed queues go through the HTTP import route where possible, which preserves their keys and
+//! attributes. All other jobs are put through the beanstalkd protocol. The source is not modified, so only a progress
+//! file keeps a second run from importing the same jobs again.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -32,7 +38,8 @@ use crate::{
     utc,
 };
 
-/// Puts jobs that lie in files into a running server, or into a backup. The files stay as they are.
+/// Checks the import against the target, asks the user to accept any losses, and then runs it. A dry run only prints a
+/// summary.
 pub(super) fn import(
     args: &ImportArgs,
     path: &Path,
@@ -77,7 +84,7 @@ pub(super) fn import(
         .retain(|job| !earlier_runs.is_copied(job.header.job));
     let (restore, lost) = match has_queues {
         true => match plan_restore(args, &source, &mut target, &earlier_runs) {
-            // A dry run lists the backup whatever the target says; scripts rely on that.
+            // A dry run lists the backup even if the target would reject it. Scripts rely on that.
             Err(failure) if dry_run => (
                 None,
                 vec![format!("the import would be refused: {}", failure.message)],
@@ -110,13 +117,14 @@ pub(super) fn import(
         bodies,
         managed,
     } = source;
-    // Another run may have continued until the progress file was locked.
+    // Another run may have copied more jobs before the progress file was locked.
     all_jobs.retain(|job| !progress_file.is_copied(job.header.job));
-    // New ids decide the order in the target. The sort is stable, so plain tubes stay as they are.
+    // The target orders jobs by their new IDs, so messages must be imported in arrival order. The sort is stable, so
+    // plain tubes keep their order.
     all_jobs.sort_by_key(|job| {
         let id = job.header.job;
         managed.queue(&job.tube).map(|queue| {
-            // Buried messages keep their order of burial, unless they have a place in an ordered key.
+            // Buried messages keep their order of burial, unless the queue has ordered keys.
             let by_burial = job.header.state == State::Buried && !queue.policy.per_key.ordered;
             (
                 job.tube.clone(),
@@ -151,14 +159,15 @@ pub(super) fn import(
     copier.print_report(result.and_then(|()| damage_result()), args.json)
 }
 
-/// How the managed queues are restored, if the target can hold them, and what is lost.
+/// Plans the restore of the managed queues, and lists what will be lost. There is no plan if the target has no usable
+/// HTTP API.
 fn plan_restore(
     args: &ImportArgs,
     source: &FileSource,
     target: &mut Target,
     earlier_runs: &ProgressFile,
 ) -> Result<(Option<RestorePlan>, Vec<String>), Failure> {
-    // Continuing with plain jobs would lose the keys of a queue that is half restored.
+    // Falling back to plain jobs would lose the keys of a queue that an earlier run has partly restored.
     let must_restore = source
         .managed
         .selected(&args.tubes)
@@ -189,7 +198,7 @@ fn plan_restore(
     Ok((Some(restore), losses))
 }
 
-/// Finds out before the first put what can't be put at all.
+/// Checks, before the first put, that the target accepts the size of every job and can bury those that need it.
 fn check_plain_jobs(
     plain_jobs: &[&LoggedJob<BodyPosition>],
     target: &Target,
@@ -239,7 +248,7 @@ struct FileImport<'a> {
 
 impl FileImport<'_> {
     fn run(&mut self, all_jobs: &[LoggedJob<BodyPosition>]) -> Result<(), Failure> {
-        // What an earlier run has tried without an answer is put again.
+        // Jobs that an earlier run sent without getting a reply are put again, so they may be duplicated.
         for (source_id, tube) in self.copier.progress_file.unconfirmed().to_vec() {
             self.copier
                 .progress_file
@@ -255,7 +264,7 @@ impl FileImport<'_> {
             let (batch, remainder) = rest.split_at(self.batch_length(rest));
             rest = remainder;
             let result = self.copy(batch);
-            // Part of a batch may have arrived before an error.
+            // Part of a batch may have been copied before an error.
             let copied = count_by_state(
                 batch
                     .iter()
@@ -273,7 +282,7 @@ impl FileImport<'_> {
         })
     }
 
-    /// A batch has either plain jobs, or messages of one queue.
+    /// Returns the length of the next batch, which has either plain jobs or the messages of one queue.
     fn batch_length(&self, jobs: &[LoggedJob<BodyPosition>]) -> usize {
         let queue_of = |job: &LoggedJob<BodyPosition>| {
             self.restore
@@ -347,9 +356,9 @@ impl FileImport<'_> {
         Ok(())
     }
 
-    /// Puts those that have not arrived yet. To be called until it succeeds.
+    /// Puts the jobs of `batch` that are not copied yet. The caller retries after a transient error.
     fn put(&mut self, batch: &mut Vec<Job>) -> Result<(), CopyError> {
-        // Those whose burial an earlier try, or run, has left open.
+        // An earlier attempt or run may have put jobs without burying them.
         for pending_move in self.copier.progress_file.pending_moves().to_vec() {
             if let Some(priority) = self.target.pending_bury_priority(pending_move.target_id)? {
                 self.target
@@ -392,7 +401,7 @@ impl FileImport<'_> {
     }
 }
 
-/// What a dry run prints.
+/// Prints the jobs that the import would copy, by tube.
 fn print_dry_run_summary(source: &FileSource, losses: &[String], as_json: bool) {
     let mut tubes = BTreeMap::<TubeName, JobCounts>::new();
     for job in &source.jobs {

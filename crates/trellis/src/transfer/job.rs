@@ -1,16 +1,18 @@
+//! The jobs that an import is transferring.
+
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
 use super::client::{JobStats, State};
 
-/// A job on its way.
+/// A job that was read from the source, to be put into the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Job {
-    /// Where it comes from; where it goes it gets a new one.
+    /// The ID in the source. The target assigns a new one.
     pub id: JobId,
     pub tube: TubeName,
     pub priority: Priority,
-    /// What is left of it.
+    /// The remaining delay.
     pub delay: Seconds,
     pub ttr: Seconds,
     pub buried: bool,
@@ -31,7 +33,7 @@ impl Job {
     }
 }
 
-/// A job that is in both places until the first of them is deleted.
+/// A job that was copied to the target, and whose original may still be in the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PendingMove {
     pub source_id: JobId,

@@ -1,3 +1,10 @@
+//! Moves jobs from a running server to another, while its workers may still be active.
+//!
+//! Each job is copied to the target, and deleted from the source once the copy is acknowledged. Ready jobs are reserved
+//! first, to keep workers away. Delayed and buried jobs, and those of paused tubes, are only peeked, because a reserved
+//! job would become ready if this process died. If the delete finds that someone else has taken the original, the copy
+//! is deleted instead. If that fails too, the job is reported as a possible duplicate.
+
 use std::{
     collections::BTreeSet,
     thread,
@@ -22,13 +29,10 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// Between two looks at jobs that workers have reserved.
+/// The interval at which the import checks whether workers have finished their reserved jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Moves jobs from one running server into another.
-///
-/// A ready job is reserved, put, and deleted when the put is acknowledged. A delayed or buried one is not reserved, since
-/// it would be ready if this process died. If somebody was quicker with the old job its copy is deleted again.
+/// Runs `trellis import --from`.
 pub(super) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     let unreachable = |error: ServerError| Failure::new(Exit::Unreachable, error.to_string());
     let from = Endpoint::new(from, args);
@@ -63,7 +67,8 @@ pub(super) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     import.copier.print_report(result, args.json)
 }
 
-/// What is used on one side is there on the other one.
+/// Returns whether both connections lead to the same server or cluster. It uses a random tube on the target, and looks
+/// for that tube on the source.
 fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, ServerError> {
     let name = target.use_marker_tube()?;
     Ok(!source.tubes(&[name])?.is_empty())
@@ -73,7 +78,8 @@ struct LiveImport<'a> {
     args: &'a ImportArgs,
     from: Endpoint<'a>,
     copier: Copier,
-    /// Tubes that were paused in the new place, too: once, so that whoever ends that pause has the last word.
+    /// The tubes whose pause was copied to the target. This is done once per tube, so that an operator can resume it
+    /// there.
     paused: BTreeSet<TubeName>,
 }
 
@@ -85,7 +91,7 @@ impl LiveImport<'_> {
                 Err(CopyError::Fatal(failure)) => return Err(failure),
                 Err(CopyError::Transient(error)) => error,
             };
-            // What is reserved there is ready again for workers.
+            // Closing the connections releases the jobs that the import has reserved.
             drop((source, target));
             let (from, to) = (self.from, Endpoint::new(&self.args.to, self.args));
             let connect = || Ok((Source::connect(from)?, Target::connect(to)?));
@@ -93,7 +99,7 @@ impl LiveImport<'_> {
         }
     }
 
-    /// Goes round the tubes until all are empty.
+    /// Makes passes over the tubes until all are empty, or until no job could be moved for `--wait` seconds.
     fn move_all(&mut self, source: &mut Source, target: &mut Target) -> Result<(), CopyError> {
         self.recover(source, target)?;
         let mut waiting_since = None;
@@ -154,7 +160,7 @@ impl LiveImport<'_> {
         }
     }
 
-    /// Moves as many jobs as the tube had when it was counted: others have their turn, too.
+    /// Moves about as many jobs as the tube had when it was counted, so that a busy tube does not starve the others.
     fn move_tube(
         &mut self,
         tube: &SourceTube,
@@ -195,7 +201,7 @@ impl LiveImport<'_> {
         Ok(())
     }
 
-    /// Copies jobs, then deletes them where they were.
+    /// Copies jobs to the target, then deletes the originals.
     fn move_batch(
         &mut self,
         batch: &[Job],
@@ -231,7 +237,8 @@ impl LiveImport<'_> {
         Ok(())
     }
 
-    /// Somebody else has the old job, or has done it: the copy must go.
+    /// Deletes the copy of a job whose original was reserved or deleted by someone else. If that fails, the job is
+    /// recorded as a possible duplicate.
     fn delete_copy(
         &mut self,
         pending_move: &PendingMove,
@@ -251,7 +258,7 @@ impl LiveImport<'_> {
         Ok(())
     }
 
-    /// After a connection, or an earlier run, has broken off: sees to it that what was under way is in one place.
+    /// Resolves the batch that a lost connection or an earlier run left unfinished.
     fn recover(&mut self, source: &mut Source, target: &mut Target) -> Result<(), CopyError> {
         for (source_id, tube) in self.copier.progress_file.unconfirmed().to_vec() {
             self.copier
@@ -268,8 +275,10 @@ impl LiveImport<'_> {
         Ok(())
     }
 
-    /// A server that has lost its jobs gives their ids to others, so nothing is deleted here that hasn't an equal on the
-    /// other side.
+    /// Completes or reverts one interrupted move.
+    ///
+    /// A server that has lost its data reuses job IDs, so the original is deleted only if its tube and body match those
+    /// of the copy.
     fn recover_move(
         &mut self,
         pending_move: &PendingMove,
@@ -298,7 +307,7 @@ impl LiveImport<'_> {
         if original.is_none() {
             self.copier.record_moved(1, 0);
         }
-        // Done there, or done here: nobody can tell whether only once.
+        // One of the two jobs is gone or differs, so it is unknown whether the job is processed only once.
         self.copier.progress_file.record_duplicate(
             pending_move.source_id,
             &pending_move.tube,

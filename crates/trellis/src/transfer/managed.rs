@@ -1,4 +1,4 @@
-//! What a backup holds beyond plain jobs: queue settings, and the keys, labels and history of messages.
+//! The data in a backup that plain jobs lack: queue settings, and the keys, labels and failure history of messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +22,11 @@ pub(super) struct ManagedMetadata {
     queues: BTreeMap<TubeName, (TubeId, QueueConfig)>,
     keys: BTreeMap<MessageGroupId, String>,
     attributes: BTreeMap<JobId, Attributes>,
-    /// Only for jobs whose position is not their id.
+    /// The position of each job whose position differs from its ID.
     orders: BTreeMap<JobId, u64>,
-    /// Messages without a time to run of their own.
+    /// The messages that have no TTR of their own.
     without_ttr: BTreeSet<JobId>,
-    /// The lengths of trailers.
+    /// The trailer size of each message that has one.
     trailer_bytes: BTreeMap<JobId, u32>,
 }
 
@@ -38,7 +38,7 @@ impl ManagedMetadata {
         }
     }
 
-    /// Adds any row but a job. In a backup, tubes precede the rows that refer to them.
+    /// Adds a row other than a job. In a backup, tubes precede the rows that refer to them.
     pub(super) fn add_row(&mut self, row: Row) {
         match row {
             Row::Tube(row) => {
@@ -71,7 +71,7 @@ impl ManagedMetadata {
         }
     }
 
-    /// Gives a message without a time to run that of its queue, because a plain job needs one.
+    /// Gives a message without a TTR the processing timeout of its queue, because a plain job needs a TTR.
     pub(super) fn fill_in_ttr(&self, job: &mut LoggedJob<BodyPosition>) {
         if self.without_ttr.contains(&job.header.job) {
             let timeout = self.queue(&job.tube).map_or_else(
@@ -94,7 +94,7 @@ impl ManagedMetadata {
         self.queues.get(name).map(|(_, queue)| queue)
     }
 
-    /// The managed queues that `--tube` selects.
+    /// Returns the managed queues that `--tube` selects, which is all of them if `tubes` is empty.
     pub(super) fn selected<'a>(
         &'a self,
         tubes: &'a [TubeName],
@@ -104,7 +104,7 @@ impl ManagedMetadata {
             .filter(|name| tubes.is_empty() || tubes.contains(name))
     }
 
-    /// The remaining seconds of a queue's pause, if it is paused.
+    /// Returns the remaining seconds of a queue's pause, if it is paused.
     pub(super) fn pause_remaining(&self, name: &TubeName) -> Option<u32> {
         let tube = self.tubes.get(&self.queues.get(name)?.0)?;
         let remaining_ms = self
@@ -115,12 +115,12 @@ impl ManagedMetadata {
             .then(|| u32::try_from(remaining_ms.div_ceil(1_000)).unwrap_or(u32::MAX))
     }
 
-    /// Sorts the messages of a queue by arrival.
+    /// Returns the key that sorts the messages of a queue by arrival.
     pub(super) fn position(&self, job: JobId) -> u64 {
         self.orders.get(&job).copied().unwrap_or(job.0)
     }
 
-    /// The size of a message with its trailer.
+    /// Returns the size of a message including its trailer.
     pub(super) fn stored_bytes(&self, job: &LoggedJob<BodyPosition>) -> usize {
         job.header.body_bytes as usize
             + self
@@ -129,12 +129,12 @@ impl ManagedMetadata {
                 .map_or(0, |bytes| *bytes as usize)
     }
 
-    /// The queue in which a message died.
+    /// Returns the queue from which a message was dead-lettered.
     pub(super) fn dead_letter_source(&self, job: JobId) -> Option<&TubeName> {
         Some(&self.attributes.get(&job)?.dead_letter.as_ref()?.queue)
     }
 
-    /// A message as the import route accepts it, without its delay.
+    /// Converts a message for the import route. The caller adds the delay and the SQS attributes.
     pub(super) fn to_imported_message(
         &self,
         logged: &LoggedJob<BodyPosition>,
@@ -148,7 +148,7 @@ impl ManagedMetadata {
             buried: job.buried,
             ..ImportedMessage::default()
         };
-        // Compared by value, because below level 3 a send copied the timeout of its queue.
+        // The values are compared because, below feature level 3, every message stored a copy of its queue's timeout.
         if self
             .queue(&job.tube)
             .is_some_and(|queue| queue.policy.processing_timeout != job.ttr)
@@ -178,8 +178,8 @@ impl ManagedMetadata {
         message
     }
 
-    /// Describes what is lost, per tube, if `queues` become plain tubes and only the jobs that are `kept` go through
-    /// the import route.
+    /// Describes, per tube, what the import loses. `queues` are those that become plain tubes, and `uses_api` selects
+    /// the jobs that go through the import route.
     pub(super) fn losses<'a>(
         &self,
         queues: impl Iterator<Item = &'a TubeName>,

@@ -1,3 +1,16 @@
+//! Tracks the jobs that an import has in flight, so that a later run can recover after a crash.
+//!
+//! With `--progress`, the state is also appended to a text file. Its first line names the source and the target. In the
+//! other lines, `OLD` is a job's ID in the source and `NEW` its ID in the target:
+//!
+//! - `try OLD@TUBE …`: these jobs are about to be put. The line is synced first, so no copy can exist without a record.
+//! - `put OLD=NEW …`: the target has acknowledged these jobs.
+//! - `back OLD`: the copy was deleted again.
+//! - `twice OLD@TUBE` or `twice OLD@TUBE=NEW`: the job may be processed twice.
+//! - `end`: the batch is complete.
+//! - `create QUEUE`: the queue is about to be created. This line is also synced.
+//! - `created QUEUE`: the queue has all its settings.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{File, TryLockError},
@@ -10,34 +23,30 @@ use trellis_types::{JobId, TubeName};
 use super::job::{Job, PendingMove};
 use crate::exit::{Exit, Failure};
 
-/// Jobs that may be, or may have been, in both places, by their old ids: tube, and the new id if it is known.
+/// The jobs that may be processed twice. Maps each source ID to the tube and, if known, the target ID.
 pub(super) type PossibleDuplicates = BTreeMap<JobId, (TubeName, Option<JobId>)>;
 
-/// What is under way, in memory and, with `--progress`, in a file: whoever comes after a crash reads there which jobs may
-/// be in both places.
-///
-/// The file is text. Its first line says what is moved to where; then come `try OLD@TUBE …` before jobs are put,
-/// `put OLD=NEW …` when they have arrived, `back OLD` when a copy was deleted again, `twice OLD@TUBE` or
-/// `twice OLD@TUBE=NEW` for one that may be done twice, and `end` when nothing of it is open any more.
-/// `create QUEUE` precedes the creation of a queue, and `created QUEUE` follows its last setting.
+/// The state of an import. Without `--progress` it has no file and exists only in memory.
 #[derive(Debug, Default)]
 pub(super) struct ProgressFile {
     file: Option<(File, PathBuf)>,
-    /// May have arrived: there was no answer.
+    /// The jobs of the current batch that the target has not acknowledged. They may or may not have been inserted.
     unconfirmed: Vec<(JobId, TubeName)>,
-    /// Have arrived, and may still be where they were.
+    /// The jobs of the current batch that were copied, and may still be in the source.
     pending_moves: Vec<PendingMove>,
-    /// Whether an `end` is due.
+    /// Whether a `try` record is not yet followed by an `end`.
     batch_open: bool,
     duplicates: PossibleDuplicates,
-    /// Queues that this import creates and has not fully configured.
+    /// The queues that this import has started to create and has not fully configured.
     unfinished: BTreeSet<String>,
-    /// All that have arrived; kept for who asks for it.
+    /// The source IDs of all copied jobs. `None` if the import does not need them.
     copied: Option<BTreeSet<JobId>>,
 }
 
 impl ProgressFile {
-    /// Opens FILE, or begins it. `remember` keeps which jobs have arrived, for sources from which nothing is deleted.
+    /// Opens or creates the file, locks it and replays its records. Its first line must equal `description`.
+    ///
+    /// `track_copied` enables [`Self::is_copied`], for sources from which jobs are not deleted.
     pub(super) fn open(
         path: Option<&Path>,
         description: &str,
@@ -67,13 +76,13 @@ impl ProgressFile {
             }
         }
         let valid_bytes = progress_file.read(&file, path, description)?;
-        // A line that a crash cut short was never acted upon.
+        // Drop a last line that a crash left incomplete.
         file.set_len(valid_bytes).map_err(to_failure)?;
         file.seek(std::io::SeekFrom::End(0)).map_err(to_failure)?;
         progress_file.file = Some((file, path.to_owned()));
         if valid_bytes == 0 {
             progress_file.write(&format!("{description}\n"), true)?;
-            // The name, too, must outlive a power cut.
+            // Sync the directory, so that the new file survives a power failure.
             let dir = path
                 .parent()
                 .filter(|parent| !parent.as_os_str().is_empty());
@@ -84,7 +93,7 @@ impl ProgressFile {
         Ok(progress_file)
     }
 
-    /// What earlier runs have done, without creating or changing the file.
+    /// Reads the progress of earlier runs, without creating, locking or changing the file.
     pub(super) fn peek(path: Option<&Path>, description: &str) -> Result<Self, Failure> {
         let mut progress_file = Self::open(None, description, true)?;
         if let Some(path) = path
@@ -95,7 +104,7 @@ impl ProgressFile {
         Ok(progress_file)
     }
 
-    /// Reads what is there; how many bytes are whole lines.
+    /// Replays the file's records, and returns the total length of its complete lines.
     fn read(&mut self, file: &File, path: &Path, description: &str) -> Result<u64, Failure> {
         let mut lines = BufReader::new(file);
         let (mut valid_bytes, mut number, mut line) = (0, 0, Vec::new());
@@ -212,36 +221,36 @@ impl ProgressFile {
         self.unfinished.iter().cloned().collect()
     }
 
-    /// This queue is about to be created.
+    /// Records that the queue is about to be created.
     pub(super) fn begin_queue(&mut self, queue: &TubeName) -> Result<(), Failure> {
         self.unfinished.insert(queue.to_string());
         self.write(&format!("create {queue}\n"), true)
     }
 
-    /// This queue has all its settings.
+    /// Records that the queue has all its settings.
     pub(super) fn end_queue(&mut self, queue: &TubeName) -> Result<(), Failure> {
         self.unfinished.remove(queue.as_str());
         self.write(&format!("created {queue}\n"), false)
     }
 
-    /// Jobs whose put had no answer.
+    /// Returns the jobs of the current batch that the target has not acknowledged.
     pub(super) fn unconfirmed(&self) -> &[(JobId, TubeName)] {
         &self.unconfirmed
     }
 
-    /// Jobs that have arrived and may still be where they were.
+    /// Returns the jobs of the current batch that were copied and may still be in the source.
     pub(super) fn pending_moves(&self) -> &[PendingMove] {
         &self.pending_moves
     }
 
-    /// Whether this one has arrived, now or in an earlier run.
+    /// Returns whether this run or an earlier one has copied the job. This is always false without `track_copied`.
     pub(super) fn is_copied(&self, source_id: JobId) -> bool {
         self.copied
             .as_ref()
             .is_some_and(|copied| copied.contains(&source_id))
     }
 
-    /// These are about to be put. Synced: a machine that loses its power must know of them afterwards.
+    /// Records that these jobs are about to be put. The record is synced, so that it survives a power failure.
     pub(super) fn begin_batch(&mut self, jobs: &[Job]) -> Result<(), Failure> {
         self.batch_open = true;
         let mut line = "try".to_owned();
@@ -252,7 +261,7 @@ impl ProgressFile {
         self.write(&(line + "\n"), true)
     }
 
-    /// These have arrived: (old id, new id).
+    /// Records that the target has acknowledged these jobs, given as source ID and target ID.
     pub(super) fn record_copied(&mut self, ids: &[(JobId, JobId)]) -> Result<(), Failure> {
         if ids.is_empty() {
             return Ok(());
@@ -265,13 +274,13 @@ impl ProgressFile {
         self.write(&(line + "\n"), false)
     }
 
-    /// The copy of this one is gone again.
+    /// Records that the job's copy was deleted from the target.
     pub(super) fn record_copy_deleted(&mut self, source_id: JobId) -> Result<(), Failure> {
         self.mark_copy_deleted(source_id);
         self.write(&format!("back {source_id}\n"), false)
     }
 
-    /// This one may be done twice.
+    /// Records that the job may be processed twice.
     pub(super) fn record_duplicate(
         &mut self,
         source_id: JobId,
@@ -285,23 +294,23 @@ impl ProgressFile {
         self.write(&format!("twice {source_id}@{tube}{target_id}\n"), false)
     }
 
-    /// All that were named so, in earlier runs, too.
+    /// Returns the possible duplicates of this run and of earlier ones.
     pub(super) fn into_duplicates(self) -> PossibleDuplicates {
         self.duplicates
     }
 
-    /// This one is in one place only.
+    /// Removes a pending move that needs no more work. Nothing is written to the file.
     pub(super) fn complete_move(&mut self, source_id: JobId) {
         self.pending_moves
             .retain(|pending_move| pending_move.source_id != source_id);
     }
 
-    /// Of those that were tried none is open any more: each has arrived, was refused, or is named.
+    /// Forgets the unconfirmed jobs, each of which was either rejected or recorded as a possible duplicate.
     pub(super) fn clear_unconfirmed(&mut self) {
         self.unconfirmed.clear();
     }
 
-    /// Nothing of what was begun is open any more.
+    /// Records that the current batch, if there is one, is complete.
     pub(super) fn end_batch(&mut self) -> Result<(), Failure> {
         if !self.batch_open {
             return Ok(());
@@ -322,7 +331,7 @@ impl ProgressFile {
     }
 }
 
-/// `OLD@TUBE`
+/// Parses `OLD@TUBE`.
 fn parse_job_ref(token: &str) -> Option<(JobId, TubeName)> {
     let (source_id, tube) = token.split_once('@')?;
     let tube = TubeName::parse(tube.as_bytes()).ok()?;
@@ -376,7 +385,7 @@ mod tests {
         assert_eq!(refused.exit, Exit::DataDir, "{}", refused.message);
         drop(first);
 
-        // Cut in the middle of a line.
+        // Simulate a crash in the middle of a line.
         let mut text = fs::read(&path).expect("it is there");
         text.extend_from_slice(b"put 5=1");
         fs::write(&path, &text).expect("written");

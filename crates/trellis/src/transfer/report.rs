@@ -1,3 +1,5 @@
+//! The results of an import or a dry run, as text and as JSON.
+
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
@@ -6,25 +8,25 @@ use trellis_types::TubeName;
 
 use super::{progress_file::PossibleDuplicates, restore::LIMIT_SETTINGS, source::JobCounts};
 
-/// Tubes that a dry run lists.
+/// The most tubes that a dry run lists in its text output.
 const LISTED_TUBES_MAX: usize = 50;
 
-/// What came of it: for people and for programs.
+/// The result of an import.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub moved: u64,
     pub duplicates: PossibleDuplicates,
-    /// What is left where the jobs came from; `None` if nobody could be asked.
+    /// The jobs that were not moved, or `None` if the source could not be queried.
     pub remaining: Option<JobCounts>,
-    /// What could not be read.
+    /// Descriptions of the parts of the source that could not be read.
     pub damages: Vec<String>,
-    /// How the result differs from the source.
+    /// Descriptions of how the result differs from the source.
     pub losses: Vec<String>,
-    /// Queues that were created.
+    /// The queues that were created.
     pub created: Vec<String>,
-    /// Those of them that are paused.
+    /// The created queues that the import paused.
     pub paused: Vec<String>,
-    /// Queues that may lack some of their settings.
+    /// The queues that may lack some of their settings.
     pub unfinished: Vec<String>,
 }
 
@@ -108,7 +110,7 @@ impl JobCounts {
         })
     }
 
-    /// Those that are not 0.
+    /// Lists the counts that are not zero.
     pub(super) fn text(self) -> String {
         let named = [
             (self.ready, "ready"),
@@ -124,7 +126,7 @@ impl JobCounts {
     }
 }
 
-/// Prints what a dry run has found.
+/// Prints what an import would move.
 pub(super) fn print_dry_run(
     mut tubes: Vec<(TubeName, JobCounts)>,
     damages: &[String],
@@ -165,7 +167,7 @@ pub(super) fn print_dry_run(
     ));
 }
 
-/// `1 job`, `12,000 jobs`
+/// Formats a number of jobs, as in `1 job` or `12,000 jobs`.
 pub(super) fn job_count_text(count: u64) -> String {
     format!(
         "{} {}",
@@ -174,7 +176,7 @@ pub(super) fn job_count_text(count: u64) -> String {
     )
 }
 
-/// `12,000`
+/// Formats a number with thousands separators, as in `12,000`.
 pub(super) fn with_commas(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3 + 1);
@@ -187,7 +189,7 @@ pub(super) fn with_commas(number: u64) -> String {
     text
 }
 
-/// `0.2 s`, `17 s`, `3 min`, `2 h`
+/// Formats a duration, as in `0.2 s`, `17 s`, `3 min` or `2 h`.
 pub(super) fn duration_text(time: Duration) -> String {
     match time.as_secs() {
         0..=9 => format!("{:.1} s", time.as_secs_f64()),

@@ -1,4 +1,7 @@
 //! Recreates the managed queues of a backup in a running cluster.
+//!
+//! The plan is validated before anything is changed. Queues are then created without the limits that could reject their
+//! own messages, and get those limits once the messages are imported. A queue that already exists keeps its settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,14 +35,14 @@ use crate::exit::{Exit, Failure};
 /// The names of the settings in [`NewQueue::limits`].
 pub(super) const LIMIT_SETTINGS: [&str; 4] = ["closed", "max_messages", "max_bytes", "ops_per_day"];
 
-/// A checked plan for the queues of an import.
+/// A validated plan for the queues of an import.
 pub(super) struct RestorePlan {
     pub(super) api: Client,
     /// The selected queues whose messages go through the import route.
     pub(super) queues: BTreeSet<TubeName>,
-    /// The jobs of those queues that are too large for that route.
+    /// The jobs of those queues that are too large for the import route, and are put as plain jobs instead.
     oversized: BTreeSet<JobId>,
-    /// Each after its dead-letter queue.
+    /// The queues to create. Each comes after its dead-letter queue.
     new_queues: Vec<NewQueue>,
     /// How the result will differ from the backup.
     pub(super) warnings: Vec<String>,
@@ -48,7 +51,8 @@ pub(super) struct RestorePlan {
 struct NewQueue {
     name: TubeName,
     settings: ChangedSettings,
-    /// Settings that refuse messages. A queue may have held more than they allow, for example as dead letters.
+    /// The settings that can reject messages, which are applied last. A queue may have held more than they allow, for
+    /// example as dead letters.
     limits: ChangedSettings,
     consumer: Option<NewConsumer>,
     pause: Option<u32>,
@@ -65,7 +69,7 @@ struct QueueLoad<'a> {
 }
 
 impl RestorePlan {
-    /// Checks everything that the cluster could refuse. Changes nothing.
+    /// Builds the plan and checks it against the cluster, without changing anything.
     pub(super) fn new(
         api: Client,
         store: &FileSource,
@@ -113,7 +117,7 @@ impl RestorePlan {
         Ok(plan)
     }
 
-    /// Whether a job goes through the import route rather than the beanstalkd protocol.
+    /// Returns whether a job goes through the import route rather than the beanstalkd protocol.
     pub(super) fn uses_api(&self, job: &LoggedJob<BodyPosition>) -> bool {
         self.queues.contains(&job.tube) && !self.oversized.contains(&job.header.job)
     }
@@ -125,7 +129,7 @@ impl RestorePlan {
         managed: &ManagedMetadata,
         progress_file: &ProgressFile,
     ) -> Result<(), Failure> {
-        // Asked per queue, because each group has its own feature level.
+        // Support is probed per queue, because each Raft group has its own feature level.
         let probe = ImportMessages::request(name.clone(), ImportedMessages::default());
         let unsupported = match self.api.call(&probe) {
             Ok(_) => None,
@@ -200,7 +204,8 @@ impl RestorePlan {
             self.warnings.push(format!("{name}: {} of more than {IMPORTED_MESSAGE_BYTES_MAX} bytes will be imported without history", message_count(load.oversized)));
         }
         for source in &load.dead_letter_sources {
-            // An origin has the requirements of a dead-letter queue: permission to send, and the same group.
+            // A redrive to the source queue has the same requirements as a dead-letter queue: permission to send, and
+            // the same Raft group.
             let mut link = ProposedChange::default();
             link.settings.dead_letter_queue = Some(Some(source.to_string()));
             match preview(&self.api, name.as_str(), &link, false) {
@@ -214,7 +219,8 @@ impl RestorePlan {
         Ok(())
     }
 
-    /// A queue that exists keeps its settings, so the messages have to fit them.
+    /// Checks that the messages fit into an existing queue, which keeps its settings. Settings that differ from the
+    /// backup cause warnings.
     fn check_existing(
         &mut self,
         name: &TubeName,
@@ -258,7 +264,7 @@ impl RestorePlan {
         Ok(())
     }
 
-    /// The request that restores a queue's consumer, if it has one and the cluster accepts it.
+    /// Returns the request that restores a queue's consumer, if it has one and the cluster accepts it.
     fn check_consumer(
         &mut self,
         name: &TubeName,
@@ -267,7 +273,7 @@ impl RestorePlan {
         let Some(saved) = QueueAnnotations::read(annotations).consumer else {
             return Ok(None);
         };
-        // Parsed, because a backup of a newer release may have an unknown kind.
+        // The kind goes through the parser, because a backup from a newer release may have an unknown one.
         let result = parse_change(&Map::new(), Some(&json!({ "kind": saved.kind }))).and_then(
             |mut change| {
                 if let Some(consumer) = &mut change.consumer
@@ -276,7 +282,7 @@ impl RestorePlan {
                     consumer.url = Some(saved.url);
                     consumer.secret = saved.secrets.first().map(|secret| secret.text().to_owned());
                     consumer.outage_grace_s = saved.outage_grace_s;
-                    // Omitted when empty, because they require feature level 3.
+                    // Empty values are omitted, because these fields require feature level 3.
                     let headers = saved.headers.iter();
                     let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
                     consumer.headers = (!saved.headers.is_empty()).then(|| headers.collect());
@@ -298,14 +304,15 @@ impl RestorePlan {
         }
     }
 
-    /// Creates the missing queues, without the limits that could refuse their own messages.
+    /// Creates the missing queues, without the limits that could reject their own messages.
     pub(super) fn create_queues(&self, copier: &mut Copier) -> Result<(), Failure> {
         for queue in &self.new_queues {
             copier.check_interrupted()?;
             copier.progress_file.begin_queue(&queue.name)?;
             self.write::<PutQueue>(queue, queue.settings.clone())?;
             copier.report.created.push(queue.name.to_string());
-            // As after a full restore: a recovery drill must not call production receivers.
+            // A webhook queue starts paused, as after a full restore, so that a recovery drill does not call production
+            // receivers.
             let is_webhook = queue
                 .consumer
                 .as_ref()
@@ -326,7 +333,7 @@ impl RestorePlan {
         Ok(())
     }
 
-    /// Gives the new queues their limits, once the messages are in.
+    /// Gives the new queues their limits, after their messages have been imported.
     pub(super) fn apply_limits(&self, progress_file: &mut ProgressFile) -> Result<(), Failure> {
         for queue in &self.new_queues {
             self.write::<PatchQueue>(queue, queue.limits.clone())?;

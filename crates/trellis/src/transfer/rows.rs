@@ -1,4 +1,4 @@
-//! Jobs of a cluster's state as beanstalkd's log has them, and back. What both know stays as it is.
+//! Converts between the job rows of the state machine and the record headers of beanstalkd's binlog.
 
 use trellis_queue::{JobRow, JobState, TubeId};
 use trellis_types::{JobId, Seconds, Timestamp};
@@ -7,7 +7,7 @@ use trellis_wire::binlog::{Header, State};
 const NANOS_PER_MS: u64 = 1_000_000;
 const NANOS_PER_SECOND: u64 = 1_000 * NANOS_PER_MS;
 
-/// A moment of cluster time, and the wall clock at that moment, in milliseconds since 1970.
+/// A cluster time and the corresponding wall-clock time, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClockPair {
     pub cluster: Timestamp,
@@ -15,7 +15,7 @@ pub(super) struct ClockPair {
 }
 
 impl ClockPair {
-    /// A cluster time in milliseconds since 1970.
+    /// Converts a cluster time to milliseconds since 1970.
     pub(super) fn wall_ms(self, at: Timestamp) -> u64 {
         self.wall_ns(at) / NANOS_PER_MS
     }
@@ -28,7 +28,7 @@ impl ClockPair {
     }
 }
 
-/// As a restarted beanstalkd would have it: what was reserved is ready.
+/// Converts a job row to a binlog header. A reserved job becomes ready, as it does when beanstalkd restarts.
 pub(super) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
     let (state, deadline_ns) = match job.state {
         JobState::Ready | JobState::Reserved { .. } => (State::Ready, 0),
@@ -41,7 +41,7 @@ pub(super) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
         delay_ns: u64::from(job.delay.0) * NANOS_PER_SECOND,
         ttr_ns: u64::from(job.ttr.0.max(1)) * NANOS_PER_SECOND,
         body_bytes: job.body_bytes.saturating_sub(job.trailer_bytes),
-        // No job is of 1970.
+        // The binlog reader does not accept a creation time of zero.
         created_ns: clock.wall_ns(job.created).max(1),
         deadline_ns,
         reserves: job.reserves.saturating_sub(job.undelivered),
@@ -53,16 +53,16 @@ pub(super) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
     }
 }
 
-/// What a job needs besides its header to stand in a cluster's state.
+/// The fields of a job row that do not come from the binlog header.
 pub(super) struct JobRowExtras {
     pub id: JobId,
     pub tube: TubeId,
-    /// Orders burials.
+    /// The job's position in the order of burial, if it is buried.
     pub sequence: u64,
     pub body_crc: u32,
 }
 
-/// As a cluster whose time is `now`, in milliseconds since 1970, would have it.
+/// Converts a binlog header to a job row, for a cluster whose time is `now` and counts milliseconds since 1970.
 pub(super) fn to_job_row(header: &Header, extras: &JobRowExtras, now: Timestamp) -> JobRow {
     let seconds = |ns: u64| Seconds(u32::try_from(ns / NANOS_PER_SECOND).unwrap_or(u32::MAX));
     let until = Timestamp(header.deadline_ns.div_ceil(NANOS_PER_MS));
@@ -135,7 +135,7 @@ mod tests {
                 wall: now.0,
             };
             assert_eq!(to_binlog_header(&row, same), header);
-            // A cluster's time may be any other, as long as the wall clock beside it is known.
+            // If the wall clock is ahead of cluster time, the header's times shift by the difference.
             let ahead = ClockPair {
                 cluster: now,
                 wall: now.0 + 500,

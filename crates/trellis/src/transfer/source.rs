@@ -1,3 +1,5 @@
+//! Lists the tubes of a running source server and fetches their jobs.
+
 use std::ops::{AddAssign, SubAssign};
 
 use trellis_types::{
@@ -15,25 +17,26 @@ use super::{
     job::Job,
 };
 
-/// Connections for what anybody may ask. A node answers the reads of one connection one by one, each as fast as it hears
-/// from a majority.
+/// The number of extra connections for stats and peeks. A node executes the reads of one connection one at a time, and
+/// each needs a round trip to a majority.
 const READ_CONNECTIONS: usize = 16;
 
-/// Tubes, or jobs, whose figures are asked for at once.
+/// The most tubes or jobs whose stats are requested in one round.
 const STATS_BATCH_MAX: u64 = 1_024;
 
-/// The server that jobs are taken from.
+/// The server from which an import takes jobs.
 pub(super) struct Source {
     pub(super) client: BeanstalkClient,
     readers: Vec<BeanstalkClient>,
     watched: TubeName,
-    /// Bodies that may come at once, were all of them as long as the server allows.
+    /// How many bodies to request at once, so that they fit the byte limit even if each has the server's maximum size.
     bodies_per_round: usize,
-    /// How many ids behind a job are looked at for more of its kind.
+    /// How many IDs after a peeked job are scanned for jobs in the same tube and state. It adapts to how many the last
+    /// scan found.
     scan_window: u64,
 }
 
-/// What a tube holds.
+/// Numbers of jobs, by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct JobCounts {
     pub ready: u64,
@@ -66,11 +69,11 @@ impl SubAssign for JobCounts {
     }
 }
 
-/// A tube of the source.
+/// A tube on the source server.
 pub(super) struct SourceTube {
     pub name: TubeName,
     pub counts: JobCounts,
-    /// How much longer it is paused; 0 if it isn't.
+    /// Zero if the tube is not paused.
     pub pause_remaining: Seconds,
 }
 
@@ -95,7 +98,8 @@ impl Source {
         })
     }
 
-    /// Asks what anybody may ask, spread over all readers.
+    /// Spreads requests over the read connections, and returns the replies in order. The requests must not depend on a
+    /// connection's state.
     fn read_parallel(&mut self, requests: &[Request]) -> Result<Vec<Reply>, ServerError> {
         let per_connection = requests.len().div_ceil(READ_CONNECTIONS).max(1);
         for (reader, chunk) in self.readers.iter_mut().zip(requests.chunks(per_connection)) {
@@ -117,7 +121,7 @@ impl Source {
         self.client.parse_job_replies(&replies)
     }
 
-    /// These tubes, or all if none is named; those that don't exist are left out.
+    /// Returns the `wanted` tubes that exist, or all tubes if `wanted` is empty.
     pub(super) fn tubes(&mut self, wanted: &[TubeName]) -> Result<Vec<SourceTube>, ServerError> {
         let mut names = wanted.to_vec();
         if names.is_empty() {
@@ -143,7 +147,7 @@ impl Source {
         Ok(tubes)
     }
 
-    /// Reserves ready jobs of a tube, so that no worker gets them meanwhile.
+    /// Reserves a batch of ready jobs, so that no worker gets them during the move.
     pub(super) fn reserve_ready(&mut self, tube: &TubeName) -> Result<Vec<Job>, ServerError> {
         if self.watched != *tube {
             let previous = std::mem::replace(&mut self.watched, tube.clone());
@@ -172,15 +176,15 @@ impl Source {
             }
         }
         let all_stats = self.job_stats(reserved.iter().map(|(job, _)| *job))?;
-        // One that is gone already is as good as moved.
+        // A job that no longer exists is skipped.
         let jobs = reserved.into_iter().zip(all_stats);
         Ok(jobs
             .filter_map(|((id, body), stats)| Some(Job::new(id, &stats?, Seconds(0), body)))
             .collect())
     }
 
-    /// Jobs of a tube that no worker gets, and that stay where they are: delayed ones, buried ones, and ready ones of a
-    /// paused tube. A delayed job that was reserved would be ready as soon as its holder dies.
+    /// Reads a batch of jobs in `state` without reserving them. This is for delayed and buried jobs, and for the ready
+    /// jobs of a paused tube. A reserved job would become ready if the import died.
     pub(super) fn peek_jobs(
         &mut self,
         tube: &TubeName,
@@ -197,7 +201,7 @@ impl Source {
             Some(Reply::NotFound) | None => return Ok(Vec::new()),
             Some(other) => return Err(self.client.unexpected("peek", other)),
         };
-        // Peeking shows one job at a time; more of its kind have the next ids, since they were put together.
+        // A peek returns only one job. Similar jobs were often put together, so scan the IDs that follow it.
         let last = first.0.saturating_add(self.scan_window);
         let ids: Vec<_> = (first.0..=last).map(JobId).collect();
         let all_stats = self.job_stats(ids.iter().copied())?;
@@ -238,7 +242,8 @@ impl Source {
 }
 
 impl JobStats {
-    /// A second more than what is told without its fraction: late by a moment rather than early.
+    /// Returns the remaining delay plus one second. `stats-job` rounds down, and the copy should be late rather than
+    /// early.
     fn remaining_delay(&self) -> Seconds {
         match self.state {
             State::Delayed => Seconds(self.time_left.saturating_add(1)),

@@ -1,3 +1,5 @@
+//! Puts jobs into the target server through the beanstalkd protocol.
+
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
@@ -7,27 +9,27 @@ use super::{
     job::Job,
 };
 
-/// A job that goes on to be buried is put with this delay first, 136 years: no worker gets it in between.
+/// A job that is to be buried is first put with this delay of 136 years, so that no worker gets it in between.
 const BURY_DELAY: Seconds = Seconds(u32::MAX);
 
-/// The server that jobs are put into.
+/// The server into which an import puts jobs.
 pub(super) struct Target {
     pub(super) client: BeanstalkClient,
     used: Option<TubeName>,
-    /// Its longest job, in bytes.
+    /// The server's size limit for a job's body.
     pub(super) body_bytes_max: u64,
-    /// Whether it knows `reserve-job`, without which nothing can be buried there unseen.
+    /// Whether the server has `reserve-job`, which is needed to bury a job without making it ready first.
     pub(super) supports_bury: bool,
 }
 
-/// What became of one put.
+/// The result of one put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PutOutcome {
-    /// It is there, under this id.
+    /// The job was created with this ID.
     Inserted(JobId),
-    /// It is not there.
+    /// The job is not in the target, because it was rejected or not sent.
     NotInserted,
-    /// There was no answer, or none that tells.
+    /// There was no reply, or one such as `INTERNAL_ERROR` that leaves the outcome open.
     Unknown,
 }
 
@@ -47,7 +49,7 @@ impl Target {
         })
     }
 
-    /// Puts them in order. One fate for each, and why not all are in.
+    /// Puts jobs in order. Returns one outcome per job, and an error unless all were inserted.
     pub(super) fn put(&mut self, jobs: &[Job]) -> (Vec<PutOutcome>, Option<ServerError>) {
         let mut outcomes = Vec::with_capacity(jobs.len());
         let mut error = None;
@@ -82,7 +84,7 @@ impl Target {
         for index in 0..jobs.len() {
             let outcome = match replies.get(index) {
                 Some(Reply::Inserted(target_id)) => PutOutcome::Inserted(*target_id),
-                // beanstalkd had no memory to make it ready.
+                // beanstalkd buried the job for lack of memory. It is deleted below and counts as rejected.
                 Some(Reply::InsertedBuried(target_id)) => {
                     to_delete.push(*target_id);
                     PutOutcome::NotInserted
@@ -105,7 +107,8 @@ impl Target {
         error.map_or(Ok(()), Err)
     }
 
-    /// Buries jobs that were put for that. Both commands of a job go in one write, so no worker sees it in between.
+    /// Buries jobs that were put with [`BURY_DELAY`]. Each `reserve-job` is pipelined with its `bury`, so the job does
+    /// not become ready in between.
     pub(super) fn bury(
         &mut self,
         jobs: impl Iterator<Item = (JobId, Priority)>,
@@ -121,7 +124,7 @@ impl Target {
         Ok(())
     }
 
-    /// The priority of a job that was put to be buried and is not yet; nobody else has seen it.
+    /// Returns the job's priority if it was put with [`BURY_DELAY`] and is not buried yet.
     pub(super) fn pending_bury_priority(
         &mut self,
         target_id: JobId,
@@ -135,7 +138,7 @@ impl Target {
         Ok(pending.map(|job| job.priority))
     }
 
-    /// Pauses a tube for as long as it is paused where its jobs come from.
+    /// Pauses a tube for the rest of its pause on the source.
     pub(super) fn pause(&mut self, tube: &TubeName, remaining: Seconds) -> Result<(), ServerError> {
         self.use_tube(tube)?;
         let pause = Request::PauseTube {
@@ -157,7 +160,7 @@ impl Target {
         Ok(name)
     }
 
-    /// A put goes where the last `use` went that succeeded, so its answer is waited for.
+    /// Switches to `tube` and waits for the reply. If `use` failed, pipelined puts would go to the previous tube.
     pub(super) fn use_tube(&mut self, tube: &TubeName) -> Result<(), ServerError> {
         if self.used.as_ref() != Some(tube) {
             match self.client.call(Request::Use(tube.clone()))? {

@@ -8,11 +8,14 @@ use trellis_cli::client::Client;
 use super::target::Target;
 use crate::args::ImportArgs;
 
-/// The API port is this far above the beanstalkd port, by default and in `trellis local`.
+/// The API port is this far above the beanstalkd port, both by default and in `trellis local`.
 const PORT_OFFSET: u16 = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The API, or why there is none.
+/// Returns a client for the target's HTTP API, or a message that explains why there is none.
+///
+/// It uses `--api` if given, and otherwise tries `TRELLIS_API` and the target's default API port. A marker tube
+/// verifies that the API belongs to the same cluster.
 pub(super) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, String> {
     let to = &target.client.address.clone();
     if target.client.stat("trellis-members").is_err() {
@@ -28,8 +31,8 @@ pub(super) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
             Ok(None) => Err(format!(
                 "the API at {address} does not belong to the cluster at {to} (--to)"
             )),
-            // A token that is limited to some queues cannot read the marker. TRELLIS_API may then name another
-            // cluster, such as production during a drill.
+            // A token that is limited to some queues cannot read the marker. An address from `TRELLIS_API` is then
+            // rejected, because it may name another cluster, such as production during a drill.
             Err(error) if !error.has_code(Code::NotAllowed) || !is_trusted => {
                 Err(error.failure.message)
             }
@@ -57,7 +60,8 @@ pub(super) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
     Err(reason)
 }
 
-/// The default API address of a node, if an API responds there. The token is not sent: the port is only a guess.
+/// Returns the default API address of the node at `to`, if an API responds there. The token is not sent, because the
+/// port is only a guess.
 fn probe_default_api(to: &str) -> Option<String> {
     let (host, port) = to.rsplit_once(':')?;
     let address = format!(
@@ -66,7 +70,7 @@ fn probe_default_api(to: &str) -> Option<String> {
     );
     let is_api = match Client::anonymous(&address, PROBE_TIMEOUT).queue("default") {
         Ok(_) => true,
-        // Any HTTP server may respond with an empty 404.
+        // Any HTTP server may respond with an empty 404, so only a Trellis error code counts.
         Err(error) => error.code().is_some_and(|code| code != Code::RouteNotFound),
     };
     is_api.then_some(address)

@@ -1,3 +1,5 @@
+//! Writes imported jobs to a new backup file, for `trellis import --out`.
+
 use std::{cell::RefCell, collections::BTreeMap, io, path::Path};
 
 use serde_json::json;
@@ -21,8 +23,8 @@ use crate::{
     utc,
 };
 
-/// Writes the jobs of a store into a backup, from which `trellis restore` makes a cluster: state, priority, counts, age,
-/// id and what is left of a delay are as they were.
+/// Writes the jobs to a backup from which `trellis restore` can create a cluster. It preserves each job's state,
+/// priority, counters, age and remaining delay, and its ID if Trellis supports it.
 pub(super) fn write(
     source: &mut FileSource,
     path: &Path,
@@ -51,7 +53,7 @@ pub(super) fn write(
     } = build_state(&source.jobs, now)?;
 
     let version = env!("CARGO_PKG_VERSION");
-    // What went wrong with a body or the file, in its own words.
+    // The callbacks can return only an `io::Error`, so the original failure is kept here.
     let reason = RefCell::new(None);
     let save_failure = |failure: Failure| {
         *reason.borrow_mut() = Some(failure);
@@ -73,7 +75,7 @@ pub(super) fn write(
     }
     let name = target.name();
     if target.finish()?.is_none() {
-        // Standard output is the backup.
+        // The backup went to standard output, so no summary may be printed there.
         return Ok(());
     }
     if as_json {
@@ -108,13 +110,13 @@ pub(super) fn write(
 
 struct BuiltState {
     machine: Machine,
-    /// Where among the store's jobs each is.
+    /// Maps each job's ID in the new state to its index in the source's list.
     job_indexes: BTreeMap<JobId, usize>,
-    /// Old and new ids of those whose old one is too high.
+    /// The old and new IDs of the jobs whose ID was too high.
     renamed: Vec<(JobId, JobId)>,
 }
 
-/// The state of a cluster that has these jobs, and has had no others.
+/// Builds the state of a new cluster that contains exactly these jobs.
 fn build_state(
     source_jobs: &[LoggedJob<BodyPosition>],
     now: Timestamp,
@@ -123,7 +125,7 @@ fn build_state(
     let mut next_job = ids.filter(|id| *id <= JOB_ID_MAX).max().unwrap_or(0) + 1;
     let (mut tubes, mut rows) = (BTreeMap::<&TubeName, TubeRow>::new(), Vec::new());
     let default = TubeName::default_tube();
-    // Every cluster begins with it.
+    // The default tube always exists, and has the ID 1.
     tubes.insert(&default, tube_row(1, &default));
     let (mut job_indexes, mut renamed, mut next_sequence) = (BTreeMap::new(), Vec::new(), 1);
     for (index, job) in source_jobs.iter().enumerate() {

@@ -1,3 +1,5 @@
+//! `trellis export`, which converts a backup into a beanstalkd binlog directory.
+
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
     io::{self, Write as _},
@@ -17,13 +19,13 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// Bytes of a log file, as beanstalkd has them without `-s`. A last job may go beyond.
+/// beanstalkd's default size for a binlog file. The last job in a file may extend beyond it.
 const BINLOG_FILE_BYTES: u64 = 10 * 1024 * 1024;
 
-/// Ends the name of a file that doesn't count yet.
+/// The suffix of a binlog file until the export is complete.
 const PARTIAL_SUFFIX: &str = ".part";
 
-/// `trellis export`: a backup becomes the log folder of a beanstalkd.
+/// Writes the binlog, and prints the command that starts beanstalkd on it.
 pub(super) fn export(args: &ExportArgs) -> Result<(), Failure> {
     let mut source = backup_file::read(&args.file, &args.tubes, false)?;
     let dir = &args.binlog;
@@ -63,7 +65,7 @@ pub(super) fn export(args: &ExportArgs) -> Result<(), Failure> {
     let command = format!(
         "beanstalkd -b {} -z {}",
         dir.display(),
-        // While it reads the folder beanstalkd counts the end of line that stands behind each body.
+        // When beanstalkd reads its binlog, the CRLF after each body counts toward the size limit.
         (longest + 2).max(BODY_BYTES_DEFAULT)
     );
     if args.json {
@@ -79,7 +81,8 @@ pub(super) fn export(args: &ExportArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Log files that get their names when all are whole: a beanstalkd that starts before finds none.
+/// Writes binlog files under temporary names and renames them at the end, so that a beanstalkd that starts too early
+/// does not read a partial file.
 struct BinlogWriter<'a> {
     dir: &'a Path,
     partial_files: Vec<PathBuf>,
@@ -87,7 +90,7 @@ struct BinlogWriter<'a> {
 }
 
 impl BinlogWriter<'_> {
-    /// Writes all jobs; the length of the longest.
+    /// Writes all jobs, and returns the size of the largest body.
     fn write(&mut self, source: &mut FileSource) -> Result<u32, Failure> {
         let (mut longest, mut record) = (0, BytesMut::new());
         for job in &source.jobs {
@@ -95,7 +98,7 @@ impl BinlogWriter<'_> {
             longest = longest.max(job.header.body_bytes);
             let mut header: Header = job.header;
             if header.state == State::Buried {
-                // beanstalkd counts one more when it starts.
+                // beanstalkd increments this counter when it loads a buried job.
                 header.buries = header.buries.saturating_sub(1);
             }
             record.clear();
@@ -149,7 +152,7 @@ impl BinlogWriter<'_> {
 impl Drop for BinlogWriter<'_> {
     fn drop(&mut self) {
         for part in &self.partial_files {
-            // Its name says that it is none.
+            // If the removal fails, beanstalkd still ignores the file because of its suffix.
             let _ = fs::remove_file(part);
         }
     }

@@ -1,4 +1,5 @@
-//! Any frame from an Adf client: no panic, and an answer that it can read.
+//! Fuzzes the Adf codec with arbitrary frames. It must not panic, and an independent client must be able to parse its
+//! responses.
 
 #![no_main]
 

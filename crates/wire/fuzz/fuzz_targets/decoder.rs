@@ -1,5 +1,5 @@
-//! Any bytes from a client, in any pieces: no panic, no hoarding, every byte accounted for, and
-//! the pieces make no difference.
+//! Fuzzes the beanstalkd request decoder. It must not panic, its buffer must stay bounded, and its output must not
+//! depend on how the input is split.
 
 #![no_main]
 

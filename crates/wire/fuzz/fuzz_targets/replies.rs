@@ -1,4 +1,4 @@
-//! Any bytes from a server, in any pieces: no panic, and the pieces make no difference.
+//! Fuzzes the beanstalkd reply decoder. It must not panic, and its output must not depend on how the input is split.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! Big-endian: a byte for the action, two for each length.
+//! Adf's binary encoding. A frame starts with a one-byte action code. Strings and bodies have a two-byte length prefix,
+//! and all integers are big-endian.
 
 use bytes::Bytes;
 
@@ -6,7 +7,7 @@ use super::{Action, BodyEncodingError, RawAction, RequestFields, ResponseHeader,
 
 const TRUNCATED: &str = "the frame is truncated";
 
-/// Takes a part with its length off the front.
+/// Removes a length-prefixed field from the front of `rest`. Returns `None` if it is truncated.
 fn take_field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, tail) = rest.split_first_chunk()?;
     let (field, tail) = tail.split_at_checked(u16::from_be_bytes(*length).into())?;
@@ -34,6 +35,7 @@ pub(super) fn decode(frame: &[u8]) -> Result<RequestFields, &'static str> {
     Ok(fields)
 }
 
+/// Decodes the fields after the request ID into `fields`.
 fn decode_rest(
     fields: &mut RequestFields,
     action: Option<Action>,
@@ -91,7 +93,8 @@ pub(super) fn encode(
     Ok(frame)
 }
 
-/// A part with its length. Only words of ours could be too long, and they are cut.
+/// Appends a length-prefixed field, truncated to 65,535 bytes. A message body is never truncated, because [`encode`]
+/// rejects one that is too long.
 fn put_field(frame: &mut Vec<u8>, field: &[u8]) {
     let length = u16::try_from(field.len()).unwrap_or(u16::MAX);
     frame.extend(length.to_be_bytes());

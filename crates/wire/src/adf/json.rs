@@ -1,3 +1,5 @@
+//! Adf's JSON encoding.
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
@@ -31,6 +33,7 @@ pub(super) fn decode(frame: &[u8]) -> Result<RequestFields, &'static str> {
     })
 }
 
+/// The field names are part of the protocol.
 #[derive(Serialize)]
 struct JsonResponse<'a> {
     action: &'a str,
@@ -80,6 +83,6 @@ pub(super) fn encode(
             response.messageid = Some(*message_id);
         }
     }
-    // Text and numbers can always be written.
+    // Serializing strings and integers cannot fail.
     Ok(serde_json::to_vec(&response).unwrap_or_default())
 }

@@ -1,4 +1,6 @@
-//! Adf.QueueServer's protocol: a queue with a left and a right end. Its clients ask in JSON or in bytes, and hear the same.
+//! The protocol of Adf.QueueServer, whose queues are double-ended: clients push at either end and pull from the left.
+//!
+//! A request is one frame in JSON or in a binary format, and its response uses the same [`Encoding`].
 
 mod binary;
 mod json;
@@ -8,32 +10,30 @@ use std::fmt;
 use bytes::Bytes;
 use trellis_types::{TubeName, limits};
 
-/// What a client wants done.
+/// The operation that a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// Put a message at the left end.
+    /// Adds a message at the left end, from which messages are pulled.
     LeftPush,
-    /// Put a message at the right end.
+    /// Adds a message at the right end.
     RightPush,
-    /// A pulled message is done.
+    /// Acknowledges a pulled message, which deletes it.
     Delete,
-    /// Get the message at the left end, or wait for one.
+    /// Takes the message at the left end, or waits for one.
     Pull,
-    /// Remove all messages.
+    /// Removes all messages from the queue.
     Clear,
-    /// Say how many there are.
+    /// Returns the number of messages in the queue.
     Count,
-    /// A pulled message goes back to the left end.
+    /// Returns a pulled message to the left end.
     LeftCancel,
-    /// A pulled message goes back to the right end.
+    /// Returns a pulled message to the right end.
     RightCancel,
-    /// Make a queue.
     CreateQueue,
-    /// Remove a queue.
     DeleteQueue,
 }
 
-/// Each action with its word, in the order of their codes, which begin with 1.
+/// The actions and their JSON names. An action's binary code is its index plus 1.
 const ACTIONS: [(Action, &str); 10] = [
     (Action::LeftPush, "lpush"),
     (Action::RightPush, "rpush"),
@@ -48,7 +48,7 @@ const ACTIONS: [(Action, &str); 10] = [
 ];
 
 impl Action {
-    /// The action of that word.
+    /// Returns the action with this protocol name, such as `lpush`.
     pub fn parse(action_name: &str) -> Option<Self> {
         let found = ACTIONS.iter().find(|(_, name)| *name == action_name);
         found.map(|(action, _)| *action)
@@ -69,69 +69,66 @@ impl Action {
         entry.map_or(0, |(code, _)| code)
     }
 
-    /// Whether it brings a message.
+    /// Whether a request with this action carries a message body.
     pub fn is_push(self) -> bool {
         matches!(self, Self::LeftPush | Self::RightPush)
     }
 }
 
-/// What a client asks for.
+/// A validated request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// What is to be done.
     pub action: Action,
-    /// Names the request; `delete`, `lcancel` and `rcancel` name that of a pull.
+    /// The client's ID for this request. For `delete`, `lcancel` and `rcancel`, it is the ID of the earlier pull.
     pub id: String,
-    /// In which queue.
     pub queue: TubeName,
-    /// What is pushed; else empty.
+    /// The message body of a push; empty for other actions.
     pub body: Bytes,
 }
 
-/// What came of a request that succeeded.
+/// The result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Success {
-    /// It is done.
+    /// The response carries no data.
     Empty,
-    /// A message is in the queue, under this number.
+    /// The ID of the pushed message.
     Pushed(u64),
-    /// So many messages.
+    /// The number of messages that were counted or cleared.
     Count(u64),
-    /// A message.
+    /// The message that a pull received.
     Pulled {
-        /// Its content.
         body: Bytes,
-        /// How often it had been returned before.
+        /// The number of earlier deliveries of the message.
         duplications: u32,
-        /// Its number.
         message_id: u64,
     },
 }
 
-/// How a client writes.
+/// The format of a client's frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// JSON in UTF-8.
+    /// A JSON object in UTF-8.
     Json,
-    /// Lengths and bytes.
+    /// A one-byte action code, followed by length-prefixed fields.
     Binary,
 }
 
-/// A frame that is no request.
+/// A frame is not a valid request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestError {
-    /// It has a request id: this is the answer.
+    /// The request ID was readable. Contains the encoded error response for the client.
     Invalid(Vec<u8>),
-    /// Nobody can be told: the connection is of no use.
+    /// The request ID was not readable, so no response is possible and the connection must be closed. Contains the
+    /// reason.
     Unreadable(&'static str),
 }
 
-/// Why a body can't be sent to a client.
+/// A message body cannot be represented in the client's encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyEncodingError {
-    /// JSON has only text.
+    /// JSON can carry only UTF-8 text.
     NotUtf8,
-    /// The binary form has two bytes for its length.
+    /// The body has this many bytes, which exceeds the 16-bit length field of the binary format.
     TooLong(usize),
 }
 
@@ -153,7 +150,7 @@ impl fmt::Display for BodyEncodingError {
 }
 
 impl Encoding {
-    /// Longest body that a client may push.
+    /// The size of the largest body that a client may push.
     pub fn body_bytes_max(self) -> usize {
         match self {
             Self::Json => limits::MESSAGE_BODY_BYTES_MAX,
@@ -161,11 +158,7 @@ impl Encoding {
         }
     }
 
-    /// Reads what a client sent in one frame.
-    ///
-    /// # Errors
-    ///
-    /// [`Misread`]
+    /// Decodes and validates one frame from a client.
     pub fn decode_request(self, frame: &[u8]) -> Result<Request, RequestError> {
         let fields = match self {
             Self::Json => json::decode(frame),
@@ -175,11 +168,11 @@ impl Encoding {
             .map_err(RequestError::Invalid)
     }
 
-    /// A request whose parts came one by one, as over HTTP.
+    /// Validates a request whose fields arrived separately, as they do over HTTP.
     ///
     /// # Errors
     ///
-    /// The answer, if they make none.
+    /// Returns the encoded error response if a field is invalid.
     pub fn build_request(
         self,
         action: Action,
@@ -196,11 +189,11 @@ impl Encoding {
         })
     }
 
-    /// What a client hears of its request.
+    /// Encodes the response to `request`. An `Err` in `result` is the error message for the client.
     ///
     /// # Errors
     ///
-    /// [`Unsayable`]: the body of a pulled message does not go into this encoding.
+    /// Fails if this encoding cannot represent the body of a pulled message.
     pub fn encode_response(
         self,
         request: &Request,
@@ -238,12 +231,12 @@ impl Encoding {
             Self::Json => json::encode(&header, Err(&error)),
             Self::Binary => binary::encode(&header, Err(&error)),
         };
-        // Only a body can be unsayable, and a failure has none.
+        // Encoding can fail only because of a body, and an error response has none.
         Err(response.unwrap_or_default())
     }
 }
 
-/// An action as it was written.
+/// The action as the client sent it. An unknown one is kept so that the error response can echo it.
 #[derive(Debug)]
 enum RawAction {
     Known(Action),
@@ -251,17 +244,17 @@ enum RawAction {
     UnknownName(String),
 }
 
-/// What was read of a frame that has a request id.
+/// The unvalidated fields of a frame whose request ID was readable.
 struct RequestFields {
     action: RawAction,
     id: String,
     queue: String,
     body: Bytes,
-    /// Why the rest could not be read.
+    /// The reason why the remaining fields could not be decoded, if any.
     error: Option<String>,
 }
 
-/// How each answer begins.
+/// The fields of a request that every response echoes.
 struct ResponseHeader<'a> {
     action: &'a RawAction,
     id: &'a str,

@@ -1,9 +1,10 @@
+//! Allocation-free formatting of integers.
+
 use bytes::BytesMut;
 
-/// Appends `value` in decimal digits. Straight into the buffer: `format!` would allocate, and
-/// every reply passes here.
+/// Appends `value` in decimal. This avoids `format!`, which would allocate for each reply that contains a number.
 pub(crate) fn put_decimal(out: &mut BytesMut, mut value: u64) {
-    // 2^64-1 has 20 digits.
+    // `u64::MAX` has 20 digits.
     let mut digits = [0u8; 20];
     let mut start = digits.len();
     loop {

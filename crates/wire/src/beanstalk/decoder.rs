@@ -1,3 +1,9 @@
+//! The incremental decoder for the requests of a beanstalkd client.
+//!
+//! The caller appends received bytes, then calls [`Decoder::step`] until it needs more. The result does not depend on
+//! how the input is split. After a malformed request, the decoder reports an error and continues with the remaining
+//! input.
+
 use bytes::{Buf, Bytes, BytesMut};
 use trellis_types::limits::LINE_BYTES_MAX;
 
@@ -6,61 +12,58 @@ use super::{
     parser::{self, ParsedLine, PutHeader},
 };
 
-/// Bodies of at least this many bytes are handed out as a slice of the read buffer. Shorter ones
-/// are copied: a few hundred bytes cost less to copy than a whole read buffer costs to pin.
+/// A body of at least this size is returned as a slice of the read buffer. A smaller one is copied, because that is
+/// cheaper than keeping the whole buffer allocated.
 pub const SHARED_BODY_BYTES_MIN: usize = 2_048;
 
-/// Turns the bytes of one connection into requests. Knows nothing of sockets, tasks or time.
+/// Decodes the bytes of one connection into requests, without doing I/O (protocol 1 and 2).
 ///
-/// Holds no more than one command line, or one body, beyond what it was last given: an over-long
-/// line and an over-long body are thrown away as they arrive, and the buffer grows only with bytes
-/// that have arrived. The caller bounds how much it feeds before it steps.
-///
-/// Source: protocol 1 and 2.
+/// Once [`Self::step`] needs more input, the buffer holds at most one partial command line or body. Overlong lines and
+/// oversized bodies are discarded as they arrive, and an announced length allocates nothing. The caller must limit how
+/// much it feeds between steps.
 #[derive(Debug)]
 pub struct Decoder {
     buffer: BytesMut,
     state: State,
     body_bytes_max: u32,
-    /// Consecutive empty lines so far, or `None` after the first command. Other protocols are only looked for before it:
-    /// later, the body of a malformed put may contain anything.
+    /// The number of consecutive empty lines so far, or `None` once a line has parsed as a command. Other protocols are
+    /// detected only until then, because the body of a later, malformed put may contain anything.
     leading_empty_lines: Option<u8>,
 }
 
-/// What the next whole thing in the buffer is.
+/// The result of [`Decoder::step`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum DecodeStep {
-    /// A well-formed command, with its body if it has one.
+    /// A valid command, including its body if it is a put.
     Request(Request),
-    /// Something that gets a word of refusal instead.
+    /// An invalid command, to which the server must send an error reply.
     Error {
-        /// Which word; see also [`Refusal::makes_producer`].
         error: ProtocolError,
-        /// The counter that it raises all the same.
+        /// The `stats` counter that the command increments despite the error.
         counter: Option<StatsCounter>,
     },
-    /// The client speaks another protocol. All further input is discarded.
+    /// The client uses another protocol. All further input is discarded.
     Foreign(ForeignProtocol),
-    /// Nothing whole; feed more.
+    /// The buffer holds no complete request, so the caller must feed more bytes.
     NeedMore,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// A command line; its first `scanned` bytes are known to end no line.
+    /// Reading a command line. The first `scanned` bytes of the buffer contain no complete CRLF.
     Line { scanned: usize },
-    /// The rest of a line that is too long; `after_cr` if the last byte thrown away was a CR.
+    /// Discarding the rest of an overlong line. `after_cr` is set if the last discarded byte was a CR.
     LongLine { after_cr: bool },
-    /// A body and its CRLF.
+    /// Waiting for the body of a put and its CRLF.
     Body(PutHeader),
-    /// The rest of a body that is too big, its trailer included.
+    /// Discarding an oversized body. `remaining` includes the two bytes after it.
     SkipBody { remaining: u64 },
-    /// Everything after a [`Step::Foreign`].
+    /// Discarding all input, because the client uses another protocol.
     Discard,
 }
 
 impl Decoder {
-    /// For a new connection. `body_bytes_max` is max-job-size, in bytes.
+    /// `body_bytes_max` is beanstalkd's `max-job-size`.
     pub fn new(body_bytes_max: u32) -> Self {
         Self {
             buffer: BytesMut::new(),
@@ -70,24 +73,26 @@ impl Decoder {
         }
     }
 
-    /// Appends what the client sent.
+    /// Appends bytes received from the client.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Where to read a socket straight into. Only append to it.
+    /// The input buffer, so that a socket can be read directly into it. The caller must only append.
     pub fn buffer_mut(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// Bytes that have arrived and are not consumed yet.
+    /// The number of bytes that were received but not consumed yet.
     pub fn buffered(&self) -> usize {
         self.buffer.len()
     }
 
-    /// Bytes that are still to arrive of the body under way, its CRLF included; `None` outside a
-    /// body. For admission: a body that will be thrown away is none. Valid after a step that said
-    /// [`Step::NeedMore`].
+    /// Returns the number of bytes still missing from the current put's body, including its CRLF, for admission
+    /// control.
+    ///
+    /// Returns `None` if no body is expected, or if an oversized one is being discarded. The value is valid after a
+    /// step that returned [`DecodeStep::NeedMore`].
     pub fn pending_body_bytes(&self) -> Option<usize> {
         match self.state {
             State::Body(header) => {
@@ -97,7 +102,7 @@ impl Decoder {
         }
     }
 
-    /// The length that the put under way announced, without its CRLF; `None` outside a body.
+    /// Returns the body length from the current put's command line, or `None` if the decoder is not collecting a body.
     pub fn announced_body_bytes(&self) -> Option<u32> {
         match self.state {
             State::Body(header) => Some(header.body_bytes),
@@ -105,7 +110,7 @@ impl Decoder {
         }
     }
 
-    /// Takes the next whole thing from the buffer. Call until it says [`Step::NeedMore`].
+    /// Decodes the next request or error from the buffer. Call this until it returns [`DecodeStep::NeedMore`].
     pub fn step(&mut self) -> DecodeStep {
         loop {
             match self.state {
@@ -216,7 +221,7 @@ impl Decoder {
                         };
                         return DecodeStep::NeedMore;
                     }
-                    // `left` is at most what is in the buffer, so it fits.
+                    // The cast is safe, because `remaining` does not exceed the buffer's length.
                     self.buffer.advance(remaining as usize);
                     self.state = State::Line { scanned: 0 };
                     return DecodeStep::Error {
@@ -241,8 +246,8 @@ impl Decoder {
     }
 }
 
-/// How many bytes stand before the first CRLF of `bytes`, whose first `scanned` bytes hold none
-/// (though the last of them may be its CR).
+/// Returns the offset of the first CRLF in `bytes`. The first `scanned` bytes are known to contain none, although the
+/// last of them may be its CR.
 fn find_crlf(bytes: &[u8], scanned: usize) -> Option<usize> {
     let mut from = scanned;
     while let Some(found) = memchr::memchr(b'\n', &bytes[from..]) {
@@ -255,7 +260,8 @@ fn find_crlf(bytes: &[u8], scanned: usize) -> Option<usize> {
     None
 }
 
-/// How many bytes of `bytes` belong to a line that began earlier, its CRLF included.
+/// Returns the number of bytes up to and including the CRLF that ends an overlong line. `after_cr` means that a CR
+/// preceded `bytes`.
 fn find_long_line_end(bytes: &[u8], after_cr: bool) -> Option<usize> {
     if after_cr && bytes.first() == Some(&b'\n') {
         return Some(1);

@@ -1,23 +1,23 @@
-/// Why a line, or a put and its body, is no request.
-///
-/// Source: protocol 3.2 and 5.1.
+//! The errors for which a request is rejected before it is executed.
+
+/// The reason why a command line, or a put and its body, was rejected (protocol 3.2 and 5.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
-    /// Too long, holds a NUL, or a known word with bad arguments.
+    /// The line is too long, contains a NUL, or has invalid arguments for its command.
     BadFormat,
-    /// No command word matches.
+    /// The line does not start with a known command.
     UnknownCommand,
-    /// The two bytes after a body are not CRLF; body and both bytes are gone.
+    /// The two bytes after a body are not CRLF. The body and both bytes were discarded.
     ExpectedCrlf,
-    /// The announced body is longer than allowed; it has been read and thrown away.
+    /// The body exceeds the size limit. It was read and discarded.
     JobTooBig,
     /// The node has no memory for the request. The decoder never returns this.
     OutOfMemory,
 }
 
 impl ProtocolError {
-    /// Whether the connection counts among `current-producers` from now on: its put line was fully
-    /// valid and not too big, only the trailer was wrong (protocol 4.6).
+    /// Whether the connection counts toward `current-producers` despite the error. It does if the put line was valid
+    /// and only the CRLF after the body was wrong (protocol 4.6).
     pub const fn marks_as_producer(self) -> bool {
         matches!(self, Self::ExpectedCrlf)
     }

@@ -1,18 +1,18 @@
 //! Recognizes other protocols at the start of a connection.
 
-/// A protocol that is not beanstalkd's. The server must close the connection.
+/// A protocol other than beanstalkd's. The server must close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForeignProtocol {
-    /// An HTTP request. Any web page can send one, and its body would otherwise run as commands.
+    /// An HTTP request. Any web page can make a browser send one, and its body would otherwise run as commands.
     Http,
-    /// A PROXY protocol header. Answering it would shift every later reply by one command.
+    /// A PROXY protocol header. Replying to it would shift every later reply by one command.
     Proxy,
 }
 
 impl ForeignProtocol {
     /// Classifies a line, without its CRLF, that follows `empty_lines` consecutive empty lines.
     pub(super) fn detect(line: &[u8], empty_lines: u8) -> Option<Self> {
-        // The signature of version 2 starts with two empty lines and a line with one NUL.
+        // The signature of PROXY version 2 starts with two empty lines and a line with one NUL.
         if line.starts_with(b"PROXY ") || (empty_lines >= 2 && line == b"\0") {
             return Some(Self::Proxy);
         }

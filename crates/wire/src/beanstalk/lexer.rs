@@ -1,7 +1,9 @@
-/// Walks over the arguments of one command line, by the rules of protocol 2.
+//! Tokenizes the arguments of a beanstalkd command or reply line (protocol 2).
+
+/// A cursor over the arguments of one line.
 ///
-/// Each method takes what it names from the front and leaves the rest; `None` means that the line
-/// is `BAD_FORMAT`.
+/// The methods consume their token from the front. `None` means that the line is malformed, which for a command is
+/// `BAD_FORMAT`.
 #[derive(Clone, Copy)]
 pub(crate) struct Lexer<'a> {
     rest: &'a [u8],
@@ -12,20 +14,21 @@ impl<'a> Lexer<'a> {
         Self { rest }
     }
 
-    /// Spaces, then decimal digits up to 2^64-1; no sign (protocol 2.2).
+    /// Skips spaces and parses an unsigned decimal `u64`. A sign is not allowed (protocol 2.2).
     pub(crate) fn u64(&mut self) -> Option<u64> {
         self.skip_spaces();
         self.digits()
     }
 
-    /// Spaces, then decimal digits up to 2^32-1; no sign (protocol 2.2).
+    /// Like [`Self::u64`], but fails if the value exceeds `u32::MAX` (protocol 2.2).
     pub(crate) fn u32(&mut self) -> Option<u32> {
         self.u64().and_then(|value| u32::try_from(value).ok())
     }
 
-    /// The bound of `kick`: whatever C's `strtoul` takes, cut to its low 32 bits (protocol 2.4).
+    /// Parses the bound of `kick` as beanstalkd does: with the rules of C's `strtoul`, truncated to 32 bits (protocol
+    /// 2.4).
     pub(crate) fn lenient_u32(&mut self) -> Option<u32> {
-        // LF can stand inside a line because only CRLF ends one.
+        // A line can contain an LF, because only CRLF ends it.
         while let [b' ' | b'\t' | b'\n' | 0x0B | 0x0C, rest @ ..] = self.rest {
             self.rest = rest;
         }
@@ -44,7 +47,8 @@ impl<'a> Lexer<'a> {
         } as u32)
     }
 
-    /// Optional spaces, then as many name characters as there are (`pause-tube` alone).
+    /// Skips spaces and consumes the longest run of characters that a tube name allows. Only `pause-tube` parses names
+    /// this way.
     pub(crate) fn tube_name(&mut self) -> &'a [u8] {
         self.skip_spaces();
         let end = self
@@ -57,7 +61,7 @@ impl<'a> Lexer<'a> {
         name
     }
 
-    /// Nothing may follow, not even a space.
+    /// Fails if any input remains, even a space.
     pub(crate) fn expect_end(&self) -> Option<()> {
         self.rest.is_empty().then_some(())
     }

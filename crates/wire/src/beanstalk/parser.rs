@@ -1,19 +1,21 @@
+//! Parses a single beanstalkd command line, including the quirks of beanstalkd's own parser.
+
 use trellis_types::{JobId, Priority, Seconds, TubeName, limits};
 
 use super::{ProtocolError, Request, StatsCounter, lexer::Lexer};
 
-/// What one command line says by itself.
+/// A parsed command line.
 pub(crate) enum ParsedLine {
-    /// A whole request.
+    /// A command that needs no body.
     Request(Request),
-    /// A put whose body follows.
+    /// A put, whose body follows the line.
     Put(PutHeader),
-    /// A put whose four numbers are sound and are followed by something else. Which refusal it gets
-    /// depends on the announced length: the size check comes first (edge 41).
+    /// A put with four valid numbers and extra bytes after them. It is `JOB_TOO_BIG` if the announced body is too large
+    /// and `BAD_FORMAT` otherwise, because beanstalkd checks the size first (edge 41).
     PutWithTrailingBytes(PutHeader),
 }
 
-/// The four numbers of a put line.
+/// The arguments of a `put` line.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PutHeader {
     pub(crate) priority: Priority,
@@ -22,7 +24,7 @@ pub(crate) struct PutHeader {
     pub(crate) body_bytes: u32,
 }
 
-/// A line that is no request, and the counter that it raises all the same.
+/// The error for an invalid command line, and the `stats` counter that the line increments nonetheless.
 pub(crate) struct LineError {
     pub(crate) error: ProtocolError,
     pub(crate) counter: Option<StatsCounter>,
@@ -33,11 +35,11 @@ const BAD_FORMAT: LineError = LineError {
     counter: None,
 };
 
-/// Reads one line, without its CRLF and at most 222 bytes long.
+/// Parses a line of at most 222 bytes, without its CRLF.
 ///
-/// The order of checks is that of protocol 3.2. Words match by prefix, the longest first, and those
-/// with arguments include one space (protocol 2.1); hence `reserve-job` alone is a `reserve` with
-/// trailing bytes, but `put` alone is unknown.
+/// The checks run in the order of protocol 3.2. Command names match by prefix, longest first, and those that take
+/// arguments include a trailing space, except `pause-tube` (protocol 2.1). A bare `reserve-job` is therefore a
+/// `reserve` with trailing bytes, and a bare `put` is an unknown command.
 pub(crate) fn parse(line: &[u8]) -> Result<ParsedLine, LineError> {
     if memchr::memchr(0, line).is_some() {
         return Err(BAD_FORMAT);
@@ -50,8 +52,9 @@ pub(crate) fn parse(line: &[u8]) -> Result<ParsedLine, LineError> {
     request.map(ParsedLine::Request).ok_or(BAD_FORMAT)
 }
 
+/// Parses any command other than `put` and `use`.
 fn parse_other_command(line: &[u8]) -> Result<ParsedLine, LineError> {
-    // The first byte decides among few words; within one letter longer words stand first.
+    // Dispatch on the first byte. Where one name is a prefix of another, the longer name must be tried first.
     let request = match line.first() {
         Some(b'r') => {
             if let Some(args) = line.strip_prefix(b"reserve-with-timeout ") {
@@ -134,7 +137,7 @@ fn parse_other_command(line: &[u8]) -> Result<ParsedLine, LineError> {
                 return unknown_command();
             }
         }
-        // Whatever follows: `quitx` quits as well (edge 16).
+        // As in beanstalkd, any suffix is ignored, so `quitx` also quits (edge 16).
         Some(b'q') if line.starts_with(b"quit") => Some(Request::Quit),
         _ => return unknown_command(),
     };
@@ -179,7 +182,7 @@ fn parse_put(args: &[u8]) -> Result<ParsedLine, LineError> {
     })
 }
 
-/// What follows the digits is ignored, as beanstalkd does (edge 27).
+/// Ignores any bytes after the digits, as beanstalkd does (edge 27).
 fn parse_reserve_timeout(args: &[u8]) -> Option<Request> {
     let seconds = Lexer::new(args).u32()?;
     (seconds <= limits::RESERVE_TIMEOUT_SECONDS_MAX)
@@ -207,7 +210,8 @@ fn parse_bury(args: &[u8]) -> Option<Request> {
     Some(Request::Bury { job, priority })
 }
 
-/// Counted before the name is checked for a leading hyphen and its length (protocol 2.5, 3.2).
+/// A name that is too long or starts with a hyphen is an error, but still increments the counter, because beanstalkd
+/// validates it after counting (protocol 2.5, 3.2).
 fn parse_pause_tube(args: &[u8]) -> Result<ParsedLine, LineError> {
     let mut lexer = Lexer::new(args);
     let name = lexer.tube_name();

@@ -1,28 +1,24 @@
+//! The replies of a beanstalkd server, and their encoding.
+
 use bytes::{Bytes, BytesMut};
 use trellis_types::{JobId, TubeName};
 
 use super::{ProtocolError, decimal::put_decimal};
 
-/// One answer of a server.
-///
-/// Source: protocol 3.1 and 1.9.
+/// A reply from the server (protocol 3.1 and 1.9).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// `INSERTED <id>`
     Inserted(JobId),
-    /// `BURIED <id>`: how beanstalkd answers a put that it could only bury. Trellis never says it.
+    /// `BURIED <id>`: beanstalkd's reply to a put when it lacks the memory to make the job ready. Trellis never sends
+    /// it.
     InsertedBuried(JobId),
-    /// `BURIED` (bury; beanstalkd also answers a release so)
+    /// `BURIED`, the reply to `bury`. beanstalkd can also send it in reply to `release`.
     Buried,
     /// `USING <tube>`
     Using(TubeName),
-    /// `RESERVED <id> <bytes>` and the body
-    Reserved {
-        /// Which job.
-        job: JobId,
-        /// Its content.
-        body: Bytes,
-    },
+    /// `RESERVED <id> <bytes>`, followed by the job's body.
+    Reserved { job: JobId, body: Bytes },
     /// `DEADLINE_SOON`
     DeadlineSoon,
     /// `TIMED_OUT`
@@ -33,20 +29,15 @@ pub enum Reply {
     Released,
     /// `TOUCHED`
     Touched,
-    /// `WATCHING <n>`: the size of the watch list
+    /// `WATCHING <count>`, with the number of watched tubes.
     Watching(usize),
     /// `NOT_IGNORED`
     NotIgnored,
-    /// `FOUND <id> <bytes>` and the body
-    Found {
-        /// Which job.
-        job: JobId,
-        /// Its content.
-        body: Bytes,
-    },
-    /// `KICKED <n>` (kick)
+    /// `FOUND <id> <bytes>`, followed by the job's body.
+    Found { job: JobId, body: Bytes },
+    /// `KICKED <count>`, the reply to `kick`.
     Kicked(u32),
-    /// `KICKED` (kick-job)
+    /// `KICKED`, the reply to `kick-job`.
     KickedJob,
     /// `PAUSED`
     Paused,
@@ -66,7 +57,7 @@ pub enum Reply {
     ExpectedCrlf,
     /// `JOB_TOO_BIG`
     JobTooBig,
-    /// `OK <bytes>` and YAML, as [`yaml`](super::yaml) writes it
+    /// `OK <bytes>`, followed by a document from the [`yaml`](super::yaml) module.
     Ok(Bytes),
 }
 
@@ -83,7 +74,7 @@ impl From<ProtocolError> for Reply {
 }
 
 impl Reply {
-    /// Appends the whole reply: its line, and the body with its CRLF if it has one.
+    /// Appends the complete reply: its line and, if it has a body, the body and a CRLF.
     pub fn encode(&self, out: &mut BytesMut) {
         self.encode_line(out);
         if let Some(body) = self.body() {
@@ -93,8 +84,10 @@ impl Reply {
         }
     }
 
-    /// The body that follows the line, without its CRLF. With [`Self::encode_line`] it lets a
-    /// large body go to the socket without being copied; the CRLF behind it is then the caller's.
+    /// Returns the body that follows the reply line, if there is one.
+    ///
+    /// With [`Self::encode_line`], this lets the caller write a large body to the socket without copying it. The caller
+    /// must then write the final CRLF.
     pub fn body(&self) -> Option<&Bytes> {
         match self {
             Self::Reserved { body, .. } | Self::Found { body, .. } | Self::Ok(body) => Some(body),
@@ -102,7 +95,7 @@ impl Reply {
         }
     }
 
-    /// Appends only the line, its CRLF included.
+    /// Appends only the reply line, including its CRLF.
     pub fn encode_line(&self, out: &mut BytesMut) {
         match self {
             Self::Inserted(job) => put_number_line(out, b"INSERTED ", job.0),

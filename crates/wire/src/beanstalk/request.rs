@@ -1,23 +1,22 @@
+//! The commands of the beanstalkd protocol.
+
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
 use super::StatsCounter;
 
-/// One well-formed command of a client. Holding one is the proof that its line was checked.
-///
-/// Source: protocol 5.
+/// A syntactically valid command from a client (protocol 5).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// `put <pri> <delay> <ttr> <bytes>` and its body (protocol 5.1). A `ttr` of 0 stays 0 here:
-    /// that it means 1 is decided where the job is made.
+    /// `put <pri> <delay> <ttr> <bytes>` and its body (protocol 5.1).
     Put {
-        /// Its urgency.
+        /// Jobs with lower values are reserved first.
         priority: Priority,
-        /// How long it stays delayed; 0 makes it ready at once.
+        /// The time until the job becomes ready; 0 makes it ready at once.
         delay: Seconds,
-        /// How long a worker may hold it.
+        /// Time to run: how long a worker may keep the job reserved. A value of 0 stays 0 here; the state machine
+        /// changes it to 1.
         ttr: Seconds,
-        /// Its opaque content.
         body: Bytes,
     },
     /// `use <tube>` (protocol 5.2).
@@ -26,9 +25,9 @@ pub enum Request {
     Watch(TubeName),
     /// `ignore <tube>` (protocol 5.9).
     Ignore(TubeName),
-    /// `reserve` (protocol 5.3): waits for ever.
+    /// `reserve` (protocol 5.3), which waits indefinitely.
     Reserve,
-    /// `reserve-with-timeout <seconds>` (protocol 5.3): 0 to 2^31-1.
+    /// `reserve-with-timeout <seconds>` (protocol 5.3). The timeout ranges from 0 to 2^31-1.
     ReserveWithTimeout(Seconds),
     /// `reserve-job <id>` (protocol 5.4).
     ReserveJob(JobId),
@@ -36,26 +35,23 @@ pub enum Request {
     Delete(JobId),
     /// `release <id> <pri> <delay>` (protocol 5.6).
     Release {
-        /// Which job.
         job: JobId,
-        /// Its new urgency.
+        /// The job's new priority.
         priority: Priority,
-        /// How long it stays delayed.
+        /// The time until the job becomes ready again.
         delay: Seconds,
     },
     /// `bury <id> <pri>` (protocol 5.7).
     Bury {
-        /// Which job.
         job: JobId,
-        /// Its new urgency.
+        /// The job's new priority.
         priority: Priority,
     },
     /// `touch <id>` (protocol 5.8).
     Touch(JobId),
-    /// `kick <bound>` (protocol 5.11); the bound is what beanstalkd makes of the loose number
-    /// (protocol 2.4).
+    /// `kick <bound>` (protocol 5.11). The bound is parsed as leniently as in beanstalkd (protocol 2.4).
     Kick {
-        /// At most so many jobs.
+        /// The maximum number of jobs to kick.
         bound: u32,
     },
     /// `kick-job <id>` (protocol 5.12).
@@ -82,18 +78,17 @@ pub enum Request {
     ListTubeUsed,
     /// `pause-tube <tube> <delay>` (protocol 5.13).
     PauseTube {
-        /// Which tube.
         tube: TubeName,
-        /// For how long; 0 ends a pause.
+        /// The length of the pause; 0 ends a pause in progress.
         delay: Seconds,
     },
-    /// `quit` (protocol 5.16): closes without a reply.
+    /// `quit` (protocol 5.16), which closes the connection without a reply.
     Quit,
 }
 
 impl Request {
-    /// The counter that this request raises, whatever its outcome; `None` for the three commands
-    /// that are counted nowhere (protocol 4.5).
+    /// Returns the `stats` counter that this request increments, whatever its outcome. `reserve-job`, `kick-job` and
+    /// `quit` have none (protocol 4.5).
     pub const fn stats_counter(&self) -> Option<StatsCounter> {
         Some(match self {
             Self::Put { .. } => StatsCounter::Put,

@@ -1,56 +1,37 @@
-/// The commands that `stats` counts, in the order of its `cmd-…` keys.
+//! The per-command counters of `stats`.
+
+/// A `cmd-…` counter of `stats`. The variants are in the order of the `stats` output, which is also part of the peer
+/// protocol.
 ///
-/// `kick-job`, `reserve-job` and `quit` are counted nowhere. Source: protocol 4.5 and 7.2.
+/// `kick-job`, `reserve-job` and `quit` have no counter. See protocol 4.5 and 7.2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum StatsCounter {
-    /// `cmd-put`
     Put,
-    /// `cmd-peek`
     Peek,
-    /// `cmd-peek-ready`
     PeekReady,
-    /// `cmd-peek-delayed`
     PeekDelayed,
-    /// `cmd-peek-buried`
     PeekBuried,
-    /// `cmd-reserve`
     Reserve,
-    /// `cmd-reserve-with-timeout`
     ReserveWithTimeout,
-    /// `cmd-delete`
     Delete,
-    /// `cmd-release`
     Release,
-    /// `cmd-use`
     Use,
-    /// `cmd-watch`
     Watch,
-    /// `cmd-ignore`
     Ignore,
-    /// `cmd-bury`
     Bury,
-    /// `cmd-kick`
     Kick,
-    /// `cmd-touch`
     Touch,
-    /// `cmd-stats`
     Stats,
-    /// `cmd-stats-job`
     StatsJob,
-    /// `cmd-stats-tube`
     StatsTube,
-    /// `cmd-list-tubes`
     ListTubes,
-    /// `cmd-list-tube-used`
     ListTubeUsed,
-    /// `cmd-list-tubes-watched`
     ListTubesWatched,
-    /// `cmd-pause-tube`
     PauseTube,
 }
 
 impl StatsCounter {
-    /// All of them, in the order of `stats`.
+    /// All counters, in the order of the `stats` output.
     pub const ALL: [Self; 22] = [
         Self::Put,
         Self::Peek,
@@ -76,12 +57,12 @@ impl StatsCounter {
         Self::PauseTube,
     ];
 
-    /// Its place in [`Self::ALL`], for counters kept in an array.
+    /// The counter's index in [`Self::ALL`], for storing counts in an array.
     pub const fn index(self) -> usize {
         self as usize
     }
 
-    /// Its key in `stats`.
+    /// The counter's key in the `stats` output.
     pub const fn key(self) -> &'static str {
         match self {
             Self::Put => "cmd-put",

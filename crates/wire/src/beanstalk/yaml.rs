@@ -1,18 +1,17 @@
-//! The YAML of `stats`, `stats-tube`, `stats-job` and the tube lists, byte for byte as clients
-//! that read it line by line expect it.
+//! Writes the YAML documents of `stats`, `stats-tube`, `stats-job` and the tube lists.
 //!
-//! Source: protocol 7.1.
+//! The format must match beanstalkd's byte for byte, because many clients parse it line by line (protocol 7.1).
 
 use bytes::{Bytes, BytesMut};
 use trellis_types::TubeName;
 
 use super::decimal::put_decimal;
 
-/// A dictionary: `---`, then one `key: value` line per entry in the order of the calls.
+/// Builds a YAML mapping: `---`, then one `key: value` line per entry, in call order.
 #[derive(Debug)]
 pub struct Dict(BytesMut);
 
-/// A list of tubes: `---`, then one `- name` line each, never quoted.
+/// Builds a YAML list of tubes: `---`, then one unquoted `- name` line per tube.
 #[derive(Debug)]
 pub struct List(BytesMut);
 
@@ -23,15 +22,14 @@ impl Default for Dict {
 }
 
 impl Dict {
-    /// An empty dictionary.
     pub fn new() -> Self {
-        // The full `stats` takes about 1,200 bytes.
+        // The output of `stats` takes about 1,200 bytes.
         let mut out = BytesMut::with_capacity(1_536);
         out.extend_from_slice(b"---\n");
         Self(out)
     }
 
-    /// An integer, in decimal.
+    /// Adds an entry with an integer value.
     pub fn number(&mut self, key: &str, value: u64) -> &mut Self {
         self.key(key);
         put_decimal(&mut self.0, value);
@@ -39,7 +37,7 @@ impl Dict {
         self
     }
 
-    /// A value that stands bare: `state`, `draining`, `id`.
+    /// Adds an entry with an unquoted string, as used for `state`, `draining` and `id`.
     pub fn unquoted(&mut self, key: &str, value: &str) -> &mut Self {
         self.key(key);
         self.text(value);
@@ -47,10 +45,10 @@ impl Dict {
         self
     }
 
-    /// A value in double quotes: `version`, `hostname`, `os`, `platform`, `name`, `tube`.
+    /// Adds an entry with a double-quoted string, as used for `version`, `hostname`, `os`, `platform`, `name` and
+    /// `tube`.
     ///
-    /// The format knows no escape, so a byte that would end the quotes or the line is written as
-    /// `?`.
+    /// The format has no escapes, so double quotes and control characters such as newlines are written as `?`.
     pub fn quoted(&mut self, key: &str, value: &str) -> &mut Self {
         self.key(key);
         self.0.extend_from_slice(b"\"");
@@ -59,7 +57,7 @@ impl Dict {
         self
     }
 
-    /// A duration given in microseconds, as seconds with six decimals: `rusage-utime`.
+    /// Adds a duration, given in microseconds, as seconds with six decimals. This is the format of `rusage-utime`.
     pub fn seconds(&mut self, key: &str, micros: u64) -> &mut Self {
         self.key(key);
         put_decimal(&mut self.0, micros / 1_000_000);
@@ -74,7 +72,7 @@ impl Dict {
         self
     }
 
-    /// The finished text, for [`Reply::Ok`](super::Reply::Ok).
+    /// Returns the document, for use in [`Reply::Ok`](super::Reply::Ok).
     pub fn finish(&mut self) -> Bytes {
         self.0.split().freeze()
     }
@@ -107,12 +105,11 @@ impl Default for List {
 }
 
 impl List {
-    /// An empty list.
     pub fn new() -> Self {
         Self(BytesMut::from(&b"---\n"[..]))
     }
 
-    /// One more tube.
+    /// Adds a tube to the list.
     pub fn entry(&mut self, tube: &TubeName) -> &mut Self {
         self.0.extend_from_slice(b"- ");
         self.0.extend_from_slice(tube.as_str().as_bytes());
@@ -120,7 +117,7 @@ impl List {
         self
     }
 
-    /// The finished text, for [`Reply::Ok`](super::Reply::Ok).
+    /// Returns the document, for use in [`Reply::Ok`](super::Reply::Ok).
     pub fn finish(&mut self) -> Bytes {
         self.0.split().freeze()
     }
@@ -130,7 +127,7 @@ impl List {
 mod tests {
     use super::*;
 
-    /// Protocol 7.5, word for word.
+    /// The expected output is copied from protocol 7.5.
     #[test]
     fn output_matches_the_protocol_examples() {
         let mut job = Dict::new();

@@ -1,3 +1,10 @@
+//! The incremental decoder for one binlog file.
+//!
+//! Decoding stops at the zero padding or at the first invalid record. The decoder still scans the rest of the file for
+//! nonzero bytes, so that [`Decoder::finish`] can distinguish three cases: a complete file, a last record that was only
+//! partly written over the padding, and corruption. The format has no checksums, so a changed body or counter goes
+//! undetected.
+
 use std::fmt;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -11,77 +18,75 @@ use super::{
     header::{Layout, STATE_OFFSET, VERSION_5, VERSION_7, u32_at, u64_at},
 };
 
-/// As much of a file's beginning as tells on what machine it was written.
+/// The number of bytes kept from the start of the file, to recognize a file from a 32-bit machine.
 const PREFIX_BYTES: usize = 512;
 
-/// A longer body is not waited for.
+/// A record that announces a larger body is treated as corrupt, so that it cannot make the decoder buffer gigabytes.
 const BODY_BYTES_READ_MAX: u32 = 2 * BODY_BYTES_MAX;
 
-/// Turns the bytes of one file into records, up to the first thing that is none.
+/// Decodes the bytes of one binlog file into records, up to the first invalid one.
 #[derive(Debug)]
 pub struct Decoder {
     buffer: BytesMut,
-    /// Where the buffer begins in the file.
+    /// The file offset of the start of `buffer`.
     offset: u64,
     phase: Phase,
+    /// The first [`PREFIX_BYTES`] of the file.
     prefix: Vec<u8>,
     has_record: bool,
 }
 
-/// One record.
+/// A full or short binlog record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// What it says of its job.
     pub header: Header,
     /// The job's tube and body; `None` in a short record.
     pub content: Option<(TubeName, Bytes)>,
-    /// Where the body begins in the file.
+    /// The file offset of the body; 0 in a short record.
     pub body_offset: u64,
 }
 
-/// How a file ended.
+/// The condition in which a binlog file ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileEnd {
-    /// All of it was read.
+    /// All records were read.
     Complete,
-    /// Its newest record was never written to its end, as when the server is killed: nobody was told of that one.
+    /// The last record was only partly written, for example because the server was killed. No client received a reply
+    /// for it.
     TornRecord {
-        /// Where the record begins.
+        /// The file offset of the record.
         offset: u64,
-        /// Whose it is, if that was written.
+        /// The record's job ID, if that part was written.
         job: Option<JobId>,
     },
-    /// What stands from `at` on can't be read.
+    /// The file cannot be read from `offset` on.
     Corrupt {
-        /// Where.
         offset: u64,
-        /// Whose record it is, if that can be read.
+        /// The job ID of the corrupt record, if it is readable.
         job: Option<JobId>,
-        /// What is wrong.
         error: BinlogError,
     },
 }
 
-/// Why something is no record.
+/// The reason why a binlog file or record cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BinlogError {
-    /// The file has another version.
+    /// The format version is neither 5 nor 7.
     UnsupportedVersion(i32),
     /// The file was written on a big-endian machine.
     BigEndian,
     /// The file was written on a 32-bit machine.
     ThirtyTwoBits,
-    /// No tube has such a name.
     InvalidTubeName,
-    /// No job has such a header.
+    /// The header has values that beanstalkd would not write.
     InvalidHeader,
-    /// The body is longer than any that would be accepted.
+    /// The body length in the header is more than twice the largest size that Trellis supports.
     BodyTooLong(u32),
-    /// The body does not end where its header says.
+    /// The body is not followed by a CRLF at the length that the header states.
     MissingCrlf,
-    /// The file ends before the record does.
+    /// The file ends in the middle of a record.
     Truncated,
-    /// Zeros, and more behind them.
+    /// The zero padding is followed by nonzero bytes.
     DataAfterZeros,
 }
 
@@ -107,23 +112,24 @@ impl fmt::Display for BinlogError {
 enum Phase {
     Version,
     Records(Layout),
-    /// Nothing more is read; only whether all of the rest is zeros.
+    /// Decoding has ended. The rest of the file is only scanned for nonzero bytes.
     Stopped(FileTail),
 }
 
+/// The part of a file after its last valid record.
 #[derive(Clone, Copy, Debug)]
 struct FileTail {
-    /// `None` where zeros began.
+    /// The reason why decoding stopped, or `None` if it reached the zero padding.
     error: Option<BinlogError>,
     job: Option<JobId>,
     offset: u64,
-    /// Up to where a record that was written whole has something else than zeros.
+    /// If the nonzero data ends before this file offset, the invalid record is torn rather than corrupt.
     min_complete_end: u64,
-    /// Up to where there is something else than zeros.
+    /// The file offset after the last nonzero byte that has been scanned.
     nonzero_end: u64,
 }
 
-/// What stands at the beginning of the buffer.
+/// The result of parsing the start of the buffer.
 enum ParseStep {
     NeedMore,
     Record { record: Record, bytes: usize },
@@ -137,7 +143,6 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// For a new file.
     pub fn new() -> Self {
         Self {
             buffer: BytesMut::new(),
@@ -148,7 +153,7 @@ impl Decoder {
         }
     }
 
-    /// Appends what the file has next.
+    /// Appends the next bytes of the file.
     pub fn feed(&mut self, bytes: &[u8]) {
         let wanted = PREFIX_BYTES - self.prefix.len();
         self.prefix
@@ -156,7 +161,7 @@ impl Decoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Takes the next whole record; `None` asks for more bytes.
+    /// Decodes the next record. Returns `None` if more bytes are needed or decoding has stopped.
     pub fn step(&mut self) -> Option<Record> {
         loop {
             match self.phase {
@@ -165,7 +170,7 @@ impl Decoder {
                     self.phase = match version as i32 {
                         7 => Phase::Records(VERSION_7),
                         5 => Phase::Records(VERSION_5),
-                        // Made, and never written to.
+                        // The file was allocated but never written.
                         0 => self.stop(None, None, 0),
                         _ if matches!(version.swap_bytes(), 5 | 7) => {
                             self.stop(Some(BinlogError::BigEndian), None, 0)
@@ -197,7 +202,7 @@ impl Decoder {
         }
     }
 
-    /// The file has no more bytes, and [`Self::step`] no more records.
+    /// Classifies the end of the file. Call this once all bytes have been fed and [`Self::step`] has returned `None`.
     pub fn finish(self) -> FileEnd {
         let (offset, job, error) = match self.phase {
             Phase::Stopped(FileTail {
@@ -354,7 +359,7 @@ impl Decoder {
         (job > 0).then_some(JobId(job))
     }
 
-    /// Whether the first record makes sense as one of a 32-bit machine, and none did otherwise.
+    /// Whether no record could be decoded, but the first one looks valid in the layout of a 32-bit machine.
     fn is_32_bit_file(&self) -> bool {
         let version = u32_at(&self.prefix, 0);
         let layout = match version {
@@ -364,7 +369,8 @@ impl Decoder {
         };
         let name_bytes = u32_at(&self.prefix, 4).unwrap_or(0) as usize;
         let header = self.prefix.get(8usize.saturating_add(name_bytes)..);
-        // Some of them lay headers out as 64-bit machines do; then only the length before them differs, in version 5.
+        // Some 32-bit machines align headers as 64-bit ones do. Then only version 5 differs, in the width of the name
+        // length.
         let fits = |header| {
             layout.is_32_bit_header(header)
                 || (version == Some(5) && layout.parse_header(header).is_some())

@@ -1,18 +1,20 @@
+//! Writes binlog files in format version 7.
+
 use bytes::{BufMut, BytesMut};
 use trellis_types::TubeName;
 
 use super::{Header, State};
 
-/// What a file of version 7 begins with.
+/// Appends the format version, with which a file must start.
 pub fn encode_version(out: &mut BytesMut) {
     out.put_i32_le(7);
 }
 
-/// Appends a full record of version 7. `header.body_bytes` is taken from the body.
+/// Appends a full record. The body length is taken from `body`, and `header.body_bytes` is ignored.
 pub fn encode_job(header: &Header, tube: &TubeName, body: &[u8], out: &mut BytesMut) {
     let name = tube.as_str().as_bytes();
     out.reserve(4 + name.len() + 80 + body.len() + 2);
-    // At most 200, and a body of a few GB was refused long before.
+    // The casts are safe: a name has at most 200 bytes, and the job size limit is far below 4 GiB.
     out.put_u32_le(name.len() as u32);
     out.put_slice(name);
     out.put_u64_le(header.job.0);

@@ -1,56 +1,51 @@
+//! The job header of a binlog record, and its layout in each format version.
+
 use trellis_types::{JobId, Priority};
 
-/// What a record says of a job. Times are nanoseconds, moments those of the wall clock since 1970.
+/// The job metadata in a binlog record. Durations are in nanoseconds, and timestamps in nanoseconds since the Unix
+/// epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Which job.
     pub job: JobId,
-    /// Its urgency.
     pub priority: Priority,
-    /// The delay last asked for.
+    /// The delay of the latest put or release.
     pub delay_ns: u64,
-    /// How long a worker may hold it.
+    /// Time to run: how long a worker may keep the job reserved.
     pub ttr_ns: u64,
-    /// Length of its body, without the CRLF.
+    /// The length of the body, without its CRLF.
     pub body_bytes: u32,
-    /// When it was put.
+    /// When the job was put.
     pub created_ns: u64,
     /// When a delayed job becomes ready.
     pub deadline_ns: u64,
-    /// Reservations so far.
+    /// The number of times that the job was reserved.
     pub reserves: u32,
-    /// Reservations that ran out of time.
+    /// The number of reservations that timed out.
     pub timeouts: u32,
-    /// Releases so far.
     pub releases: u32,
-    /// Burials so far.
     pub buries: u32,
-    /// Kicks so far.
     pub kicks: u32,
-    /// Where it is in its life.
     pub state: State,
 }
 
-/// Where a job is in its life, as far as a restart knows it.
+/// The state that a job has after beanstalkd restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It is no more.
     Deleted,
-    /// May be reserved, or was.
+    /// The job was ready or reserved.
     Ready,
-    /// Laid aside.
     Buried,
-    /// Becomes ready at `deadline_ns`.
+    /// The job becomes ready at `deadline_ns`.
     Delayed,
 }
 
-/// The two ways in which headers are written.
+/// The properties in which the two format versions differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
-    /// Bytes of the length of a tube's name.
+    /// The width of the field that holds the length of the tube name.
     pub(super) name_length_bytes: usize,
     pub(super) header_bytes: usize,
-    /// Nanoseconds in a unit of time.
+    /// The number of nanoseconds in the version's unit of time.
     time_unit_ns: u64,
 }
 
@@ -66,16 +61,16 @@ pub(super) const VERSION_5: Layout = Layout {
     time_unit_ns: 1_000,
 };
 
-/// Where a header has its state; what follows is only filling.
+/// The offset of the state byte in a header. Only padding follows it.
 pub(super) const STATE_OFFSET: usize = 76;
 
 impl Layout {
-    /// Reads a header; `None` if no beanstalkd would write it.
+    /// Parses a header. Returns `None` if it is truncated or has values that beanstalkd would not write.
     pub(super) fn parse_header(self, bytes: &[u8]) -> Option<Header> {
         let time = |offset| u64_at(bytes, offset)?.checked_mul(self.time_unit_ns);
         let state = match bytes.get(STATE_OFFSET)? {
             0 => State::Deleted,
-            // A reservation ends with the server.
+            // State 2 is "reserved", but a reservation does not survive a restart.
             1 | 2 => State::Ready,
             3 => State::Buried,
             4 => State::Delayed,
@@ -100,7 +95,7 @@ impl Layout {
         is_valid.then_some(header)
     }
 
-    /// Whether a header of a 32-bit machine stands here, where eight-byte numbers need not begin at a multiple of eight.
+    /// Whether `bytes` look like a header from a 32-bit machine, on which 8-byte fields need not be aligned to 8 bytes.
     pub(super) fn is_32_bit_header(self, bytes: &[u8]) -> bool {
         let ttr = u64_at(bytes, 20).and_then(|ttr| ttr.checked_mul(self.time_unit_ns));
         let state = bytes.get(68);
@@ -108,7 +103,7 @@ impl Layout {
     }
 }
 
-/// Clients give it in whole seconds, at least one and at most 2^32-1.
+/// Whether `ns` is a possible time to run: a whole number of seconds from 1 to 2^32-1.
 fn is_valid_ttr(ns: u64) -> bool {
     const SECOND: u64 = 1_000_000_000;
     ns.is_multiple_of(SECOND) && (1..=u64::from(u32::MAX)).contains(&(ns / SECOND))

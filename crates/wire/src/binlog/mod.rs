@@ -1,17 +1,18 @@
-//! The log folder of a beanstalkd (its flag `-b`): files `binlog.N`, to be read in numerical order.
+//! Reads and writes beanstalkd's binlog, the files `binlog.N` in the directory given by its `-b` flag.
 //!
-//! A file begins with a version, 7 (since 1.5) or 5 (1.4.6), and holds records up to its end or up to the first zeros. A
-//! *full* record has a job's tube and body; a *short* one only its new header. The last record of a job counts. All
-//! numbers are little-endian, as the machines are on which nearly all beanstalkds run.
+//! The files must be read in numerical order. Each starts with a format version, 7 (since beanstalkd 1.5) or 5 (1.4.6),
+//! followed by records up to the end of the file or its zero padding. A *full* record includes the job's tube and body;
+//! a *short* record has only an updated header. A job's last record determines its state. Only little-endian files are
+//! supported, since nearly all beanstalkd servers run on such machines.
 //!
-//! | part of a record | version 7 | version 5 |
+//! | Part of a record | Version 7 | Version 5 |
 //! | --- | --- | --- |
-//! | length of the tube's name, 0 in a short record | 4 bytes | 8 bytes |
-//! | the name | | |
-//! | header | 80 bytes, times in ns | 77 bytes, times in µs |
-//! | the body with its CRLF, only in a full record | | |
+//! | Length of the tube name; 0 in a short record | 4 bytes | 8 bytes |
+//! | Tube name | | |
+//! | Header | 80 bytes, times in ns | 77 bytes, times in µs |
+//! | Body and CRLF, only in a full record | | |
 //!
-//! Reserving, touching and pausing leave no record.
+//! beanstalkd writes no record when a job is reserved or touched, or a tube is paused.
 
 mod decoder;
 mod encode;

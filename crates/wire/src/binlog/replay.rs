@@ -1,28 +1,30 @@
+//! Reconstructs the set of jobs from binlog records, as beanstalkd does when it restarts.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_types::{JobId, TubeName};
 
 use super::{Header, State};
 
-/// What a folder says when all its records have been read in order. `P` is where a body is.
+/// The jobs that result from the binlog records applied so far. `P` is the caller's reference to a body, such as a file
+/// position.
 #[derive(Clone, Debug)]
 pub struct Replay<P> {
     jobs: BTreeMap<JobId, LoggedJob<P>>,
-    /// Jobs that live by their last record, and whose full record was never read.
+    /// Jobs that are not deleted, but for which only short records have been read.
     without_body: BTreeSet<JobId>,
     records: u64,
 }
 
-/// A job that a restarted beanstalkd would have.
+/// A job that beanstalkd would have after a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedJob<P> {
-    /// From its last record.
+    /// The header from the job's last record.
     pub header: Header,
-    /// Its tube.
     pub tube: TubeName,
-    /// Where its body is.
+    /// The location of the body.
     pub body: P,
-    /// Grows from record to record: orders burials.
+    /// The position of the job's last record in the binlog. It determines the order of buried jobs.
     pub order: u64,
 }
 
@@ -37,7 +39,7 @@ impl<P> Default for Replay<P> {
 }
 
 impl<P> Replay<P> {
-    /// Takes in the next record; a full one comes with its tube and the place of its body.
+    /// Applies the next record. For a full record, `full` holds the tube and the location of the body.
     pub fn apply(&mut self, header: Header, full: Option<(TubeName, P)>) {
         self.records += 1;
         let (job, order) = (header.job, self.records);
@@ -66,19 +68,19 @@ impl<P> Replay<P> {
                 };
                 logged_job.order = order;
             }
-            // Its full record was in a file that is gone, since the job was deleted or written anew later on.
+            // The full record was in a file that no longer exists. Normally a later record deletes or rewrites the job.
             None => {
                 self.without_body.insert(job);
             }
         }
     }
 
-    /// All jobs, by id.
+    /// Returns the jobs in ID order.
     pub fn into_jobs(self) -> impl Iterator<Item = LoggedJob<P>> {
         self.jobs.into_values()
     }
 
-    /// How many jobs are known to be missing: no record deletes them, and none that was read has their body.
+    /// The number of jobs that cannot be recovered, because no record deletes them and none has their body.
     pub fn missing_jobs(&self) -> usize {
         self.without_body.len()
     }
@@ -118,9 +120,9 @@ mod tests {
         replay.apply(header(3, State::Buried), None);
         replay.apply(header(2, State::Deleted), None);
         replay.apply(header(1, State::Buried), None);
-        // Written anew into a later file.
+        // beanstalkd rewrites job 3 into a later file.
         replay.apply(header(3, State::Buried), full('d'));
-        // The full record was in a file that is gone: deleted later, so nothing is missing.
+        // The file with the full record of job 4 is gone, but the job is deleted later, so nothing is missing.
         replay.apply(header(4, State::Ready), None);
         replay.apply(header(4, State::Deleted), None);
         assert_eq!(replay.missing_jobs(), 0);

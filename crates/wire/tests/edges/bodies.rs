@@ -1,4 +1,4 @@
-//! Tube names and bodies: edges 31 to 53.
+//! Edge cases 31 to 53: tube names and job bodies.
 
 use trellis_types::{Seconds, TubeName};
 use trellis_wire::beanstalk::{DecodeStep, Decoder, ProtocolError, Request, StatsCounter};
@@ -121,13 +121,13 @@ fn edge_40_job_too_big_is_reported_after_the_body_is_skipped() {
             "a discarded body is not pending"
         );
     }
-    // The trailer is not checked.
+    // The two bytes after an oversized body need not be CRLF.
     decoder.feed(b"yylist-tube-used\r\n");
     let too_big = error_step(ProtocolError::JobTooBig, Some(StatsCounter::Put));
     assert_eq!(drain(&mut decoder), [too_big, list_tube_used()]);
 }
 
-/// Nobody sends 4 GiB in a test; that the line takes no memory is the point.
+/// The test does not send the 4 GiB body. It checks only that the command line reserves no memory for it.
 #[test]
 fn edge_40_a_huge_announced_length_allocates_nothing() {
     let mut decoder = Decoder::new(u32::MAX);

@@ -1,4 +1,4 @@
-//! Which counter a line raises: edges 101 and 128.
+//! Edge cases 101 and 128: which `stats` counter a command line increments.
 
 use trellis_wire::beanstalk::{DecodeStep, ProtocolError, StatsCounter};
 
@@ -16,7 +16,7 @@ fn edge_101_an_invalid_name_with_a_valid_delay_counts_as_pause_tube() {
     );
 }
 
-/// Also edges 98 and 93: three commands are counted nowhere.
+/// Also covers edges 98 and 93: `kick-job`, `reserve-job` and `quit` have no counter.
 #[test]
 fn edge_128_each_request_maps_to_its_counter() {
     for (text, counter) in [

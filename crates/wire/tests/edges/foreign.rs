@@ -1,4 +1,4 @@
-//! Connections that start with another protocol.
+//! Tests the detection of connections that start with HTTP or a PROXY header.
 
 use trellis_wire::beanstalk::{DecodeStep, Decoder, ForeignProtocol};
 

@@ -1,4 +1,4 @@
-//! Lines, words and numbers: edges 1 to 30.
+//! Edge cases 1 to 30: line framing, command names and numbers.
 
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{DecodeStep, Decoder, Request};
@@ -43,7 +43,7 @@ fn edge_4_an_overlong_line_is_discarded_and_reported_at_its_end() {
     assert_eq!(drain(&mut decoder), [bad_format()]);
 }
 
-/// The original swallows the line after these; we do not copy that.
+/// beanstalkd also discards the line after such a line. Trellis deliberately does not.
 #[test]
 fn edge_5_a_cr_on_a_multiple_of_224_ends_the_line_like_any_other() {
     for length in [223, 447, 671] {
@@ -62,7 +62,7 @@ fn edge_6_a_bare_lf_does_not_end_a_line() {
     assert_eq!(decode_all(b"list-tube-used\n\r\n"), [bad_format()]);
 }
 
-/// The original stalls here until 224 bytes have piled up; we do not copy that.
+/// After a lone CR, beanstalkd stalls until 224 bytes have arrived. Trellis deliberately does not.
 #[test]
 fn edge_7_a_lone_cr_does_not_stall_the_connection() {
     assert_eq!(

@@ -1,5 +1,7 @@
-//! The edges of docs/protocol.md that a parser alone decides. Each test carries the edge's number;
-//! what needs jobs, tubes or time is told by the talks.
+//! Tests the edge cases of docs/protocol.md that depend only on parsing. Test names include the number of the edge
+//! case.
+//!
+//! The protocol scripts cover the cases that involve jobs, tubes or time.
 
 mod bodies;
 mod counters;
@@ -11,7 +13,7 @@ use trellis_wire::beanstalk::{DecodeStep, Decoder, ProtocolError, Request, Stats
 
 pub(crate) const BODY_BYTES_MAX: u32 = 65_535;
 
-/// Everything that `bytes` say to a fresh connection, until more is needed.
+/// Feeds `bytes` to a new decoder, and returns its steps until it needs more input.
 pub(crate) fn decode_all(bytes: &[u8]) -> Vec<DecodeStep> {
     let mut decoder = Decoder::new(BODY_BYTES_MAX);
     decoder.feed(bytes);
@@ -28,6 +30,7 @@ pub(crate) fn drain(decoder: &mut Decoder) -> Vec<DecodeStep> {
     }
 }
 
+/// Appends a CRLF to `text` and decodes it, which must yield exactly one step.
 pub(crate) fn decode_line(text: &str) -> DecodeStep {
     let mut steps = decode_all(format!("{text}\r\n").as_bytes());
     assert_eq!(steps.len(), 1, "{text:?} decoded to {steps:?}");

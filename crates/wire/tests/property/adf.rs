@@ -1,9 +1,10 @@
-//! A client of Adf.QueueServer, written from the protocol's specification alone: it shares nothing with `wire::adf`. For
-//! this crate's tests, its fuzz target, and the stories of real nodes.
+//! An Adf.QueueServer client that was written from the protocol's specification and shares no code with `wire::adf`.
+//!
+//! This crate's tests, its fuzz target and the API tests against real nodes use it.
 
 use serde_json::{Value, json};
 
-/// The actions, in the order of their codes.
+/// The action names. An action's binary code is its index plus 1.
 pub(crate) const ACTIONS: [&str; 10] = [
     "lpush",
     "rpush",
@@ -17,22 +18,22 @@ pub(crate) const ACTIONS: [&str; 10] = [
     "deletequeue",
 ];
 
-/// How it writes.
+/// The format of the client's frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// Text frames.
+    /// JSON in text frames.
     Json,
-    /// Binary frames.
+    /// Length-prefixed fields in binary frames.
     Binary,
 }
 
-/// What it hears.
+/// A decoded response from the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reply {
     pub(crate) action: String,
     pub(crate) id: String,
     pub(crate) queue: String,
-    /// `ok`, or why not.
+    /// `ok`, or an error message.
     pub(crate) result: String,
     pub(crate) body: Option<Vec<u8>>,
     pub(crate) duplications: Option<u64>,
@@ -41,7 +42,7 @@ pub(crate) struct Reply {
 }
 
 impl Form {
-    /// A request as a frame. Only pushes have a body.
+    /// Encodes a request as a frame. `body` is ignored unless the action is a push.
     pub(crate) fn request(self, action: &str, id: &str, queue: &str, body: &[u8]) -> Vec<u8> {
         let is_push = action.ends_with("push");
         if self == Self::Json {
@@ -61,7 +62,7 @@ impl Form {
         frame
     }
 
-    /// Reads a reply to its last byte; `None` if it is none.
+    /// Decodes a response. Returns `None` if it is malformed or has trailing bytes.
     pub(crate) fn reply(self, frame: &[u8]) -> Option<Reply> {
         match self {
             Self::Json => decode_json(frame),

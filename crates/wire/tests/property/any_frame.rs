@@ -1,10 +1,11 @@
-//! What must hold for any frame of an Adf client; shared with the fuzz target.
+//! The properties that the Adf codec must have for any frame. The tests and the fuzz target share them.
 
 use trellis_wire::adf::{Encoding, RequestError, Success};
 
 use super::adf::Form;
 
-/// No panic; a request is what the frame says, and whoever has given a request id gets an answer that he can read.
+/// Decodes `frame` in both encodings. Asserts that a valid request round-trips, and that the test client can parse
+/// every response.
 pub(crate) fn check(frame: &[u8]) {
     for (encoding, form) in [
         (Encoding::Json, Form::Json),
@@ -31,7 +32,7 @@ pub(crate) fn check(frame: &[u8]) {
                 if form == Form::Binary {
                     assert_eq!(reencoded, frame, "a binary request has only one encoding");
                 }
-                // Whatever came in can go out.
+                // Any body that can be pushed in an encoding can also be pulled in it.
                 let pull = trellis_wire::adf::Request {
                     action: trellis_wire::adf::Action::Pull,
                     ..request.clone()

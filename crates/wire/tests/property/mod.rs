@@ -1,14 +1,14 @@
-//! What must hold for any bytes in any pieces; shared with the fuzz targets.
+//! Drivers that feed chunked input to the beanstalkd decoders. The tests and the fuzz targets share them.
 
 use trellis_wire::beanstalk::{
     DecodeStep, Decoder,
     client::{ReplyDecoder, ReplyError},
 };
 
-/// Every step that `bytes` lead to when they arrive in `pieces` (sizes, repeated for ever).
+/// Decodes `bytes` as requests and returns all steps. The input is fed in chunks that cycle through `chunk_sizes`, or
+/// whole if it has no nonzero size.
 ///
-/// Checks on the way that each step takes something, that no byte is lost or made up, and that
-/// nothing is kept beyond one line or one body.
+/// Asserts that each step consumes input, and that the decoder buffers at most one line or body between chunks.
 #[allow(dead_code, reason = "each user needs only one of the two")]
 pub(crate) fn decode_requests(
     bytes: &[u8],
@@ -33,7 +33,7 @@ pub(crate) fn decode_requests(
             if step == DecodeStep::NeedMore {
                 break;
             }
-            // A line that began in an earlier piece may end with its LF alone.
+            // One byte is enough: an overlong line that began in an earlier chunk may end with only its LF.
             assert!(consumed > 0, "{step:?} consumed no input");
             steps.push(step);
         }
@@ -57,7 +57,7 @@ pub(crate) fn decode_requests(
     steps
 }
 
-/// Every reply that `bytes` hold when they arrive in `pieces`, up to the first that is none.
+/// Decodes `bytes` as replies, up to and including the first error. The input is chunked as in [`decode_requests`].
 #[allow(dead_code, reason = "each user needs only one of the two")]
 pub(crate) fn decode_replies(
     bytes: &[u8],

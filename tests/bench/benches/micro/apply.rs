@@ -1,4 +1,4 @@
-//! What `Machine::apply` costs for each command, in entries of 256.
+//! Measures `Machine::apply` per command, in entries of up to 256 commands.
 
 use criterion::Criterion;
 use trellis_queue::{Command, Entry, EntryContent, LeaderCommand, Machine, UndeliveredJobs};
@@ -8,10 +8,10 @@ use crate::costs::{
     BATCH_COMMANDS, Cost, batch, open_incarnation, per_command, put, put_into, reserve, tube,
 };
 
-/// As many as beanstalkd is slow with.
+/// A number of tubes at which beanstalkd becomes slow.
 const MANY_TUBES: u64 = 30_000;
 
-/// A machine, and what the next entry is to say.
+/// A state machine, with the batch sequence number and the timestamp for its next entry.
 #[derive(Clone)]
 struct Fixture {
     machine: Machine,
@@ -30,7 +30,8 @@ impl Fixture {
         }
     }
 
-    /// Applies commands in entries of [`BATCH`]; what apply alone cost.
+    /// Applies `items`, each a connection number and its command, in entries of up to [`BATCH_COMMANDS`]. Returns the
+    /// cost of `Machine::apply`, without that of building the entries.
     fn apply(&mut self, items: &[(u64, Command)]) -> Cost {
         let entries: Vec<Entry> = items
             .chunks(BATCH_COMMANDS)
@@ -55,14 +56,14 @@ impl Fixture {
         total
     }
 
-    /// With `count` jobs, 1, 2, 3 …
+    /// Creates a machine with the jobs 1 to `count`, each put with a delay of `delay` seconds.
     fn with_jobs(count: u64, delay: u32) -> Self {
         let mut fixture = Self::new();
         fixture.apply(&repeat_command(count, 1, || put(delay)));
         fixture
     }
 
-    /// With `count` jobs, job n held by connection n.
+    /// Creates a machine with the jobs 1 to `count`, in which connection n has reserved job n.
     fn with_reservations(count: u64) -> Self {
         let mut fixture = Self::with_jobs(count, 0);
         fixture.apply(&per_job(count, |_| reserve()));
@@ -89,7 +90,7 @@ fn tube_ref(number: u64) -> Command {
     }
 }
 
-/// A command of connection n about job n.
+/// Returns one command for each n from 1 to `count`, in which connection n refers to job n.
 fn per_job(count: u64, command: impl Fn(JobId) -> Command) -> Vec<(u64, Command)> {
     (1..=count)
         .map(|number| (number, command(JobId(number))))
@@ -110,7 +111,7 @@ pub(crate) fn commands(c: &mut Criterion) {
     };
     per_command(c, "apply put, each into another of 30,000 tubes", |count| {
         let items: Vec<_> = (0..count)
-            // Far from one another, as those of many clients are.
+            // The prime stride scatters consecutive puts across the tubes, as many independent clients would.
             .map(|number| (1, put_into(&tube_name(number * 7_919 % MANY_TUBES), 0)))
             .collect();
         with_tubes.clone().apply(&items)

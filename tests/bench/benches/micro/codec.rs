@@ -1,4 +1,4 @@
-//! What it costs to read a client's bytes, to write its replies, and to write and read a batch, for each command.
+//! Measures decoding beanstalkd requests, encoding replies, and encoding and decoding batches, per command.
 
 use bytes::{Bytes, BytesMut};
 use criterion::Criterion;
@@ -11,10 +11,10 @@ use crate::costs::{
     BATCH_COMMANDS, BODY_BYTES, Cost, INCARNATION, batch, per_command, put, reserve,
 };
 
-/// Bytes that a socket gives at once.
+/// The size of one simulated socket read, and of the write buffer.
 const READ_BYTES: usize = 64 << 10;
 
-/// Decodes `line` so often, as it comes from a socket.
+/// Measures decoding `count` copies of `request`, which arrive in chunks of [`READ_BYTES`].
 fn decode(request: &[u8], count: u64) -> Cost {
     let bytes = request.repeat(usize::try_from(count).unwrap_or(0));
     let mut decoder = Decoder::new(limits::BODY_BYTES_DEFAULT);
@@ -61,7 +61,7 @@ pub(crate) fn beanstalk_protocol(c: &mut Criterion) {
             let mut out = BytesMut::with_capacity(READ_BYTES);
             Cost::measure(|| {
                 for _ in 0..count {
-                    // As often as a socket takes them.
+                    // Empty the buffer from time to time, as a write to the socket would.
                     if out.len() > READ_BYTES / 2 {
                         out.clear();
                     }
@@ -104,7 +104,7 @@ pub(crate) fn batch_encoding(c: &mut Criterion) {
                 assert!(decoded.is_ok());
                 cost.add(batch_cost);
             }
-            // A run is seldom a whole number of batches.
+            // Only whole batches can be decoded, so scale the time down to `count` commands.
             let decoded_commands = count.div_ceil(BATCH_COMMANDS as u64) * BATCH_COMMANDS as u64;
             cost.time = cost.time.mul_f64(count as f64 / decoded_commands as f64);
             cost

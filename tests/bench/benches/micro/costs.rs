@@ -1,5 +1,7 @@
-//! What the benchmarks of the layers below share: every allocation of the process is counted, and a command's cost is
-//! its share of an entry's.
+//! Measurement code and command builders that the microbenchmarks share.
+//!
+//! A benchmark runs many commands and divides the total cost by their number. A global allocator counts the allocations
+//! of the whole process.
 
 use std::alloc::System;
 use std::time::{Duration, Instant};
@@ -15,20 +17,19 @@ use trellis_types::{
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Commands of one batch: what travels together under load.
+/// The number of commands in a full batch, as a node sends it under load.
 pub(crate) const BATCH_COMMANDS: usize = 256;
-/// Commands of one measured run: what is prepared for it grows with it.
+/// The most commands in one measured run. This bounds the state that a benchmark must prepare for a run.
 const RUN_COMMANDS_MAX: u64 = 8_192;
-/// Bytes of a job's body.
 pub(crate) const BODY_BYTES: usize = 256;
 
-/// The only origin.
+/// The incarnation that sends all batches.
 pub(crate) const INCARNATION: IncarnationId = IncarnationId {
     node: NodeId(7),
     epoch: Epoch(1),
 };
 
-/// What one run took: time, and how often memory was asked for.
+/// The elapsed time and the number of allocations, including reallocations, of a piece of work.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Cost {
     pub(crate) time: Duration,
@@ -36,7 +37,7 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// Of `act` alone; what it returns is thrown away later.
+    /// Measures `work`. Its output is returned, so that dropping it is not measured.
     pub(crate) fn measure<T>(work: impl FnOnce() -> T) -> (Self, T) {
         let region = Region::new(ALLOCATOR);
         let start = Instant::now();
@@ -56,8 +57,10 @@ impl Cost {
     }
 }
 
-/// Reports what one of `count` commands costs, as `run` does them: criterion says the time, and a line of its own how
-/// often memory is asked for.
+/// Registers a benchmark. `run(count)` must execute `count` commands and return their total cost.
+///
+/// Criterion reports the time per command. The allocations per command come from one extra run, and are printed on a
+/// separate line.
 pub(crate) fn per_command(criterion: &mut Criterion, name: &str, mut run: impl FnMut(u64) -> Cost) {
     let first_run = run(RUN_COMMANDS_MAX);
     println!(
@@ -78,7 +81,7 @@ pub(crate) fn per_command(criterion: &mut Criterion, name: &str, mut run: impl F
     });
 }
 
-/// Short, so that all of them take a minute or two.
+/// Configures short measurements, so that the whole suite finishes in minutes.
 pub(crate) fn criterion() -> Criterion {
     Criterion::default()
         .sample_size(10)
@@ -113,7 +116,7 @@ pub(crate) fn reserve() -> Command {
     }
 }
 
-/// The leader's word that the origin may send batches.
+/// Returns the entry that opens [`INCARNATION`], after which the state machine accepts its batches.
 pub(crate) fn open_incarnation() -> Entry {
     Entry {
         timestamp: Timestamp(1),
@@ -121,7 +124,7 @@ pub(crate) fn open_incarnation() -> Entry {
     }
 }
 
-/// A batch of commands, each with its connection.
+/// Builds a batch from pairs of a connection number and a command.
 pub(crate) fn batch(seq: u64, items: &[(u64, Command)]) -> Batch {
     Batch {
         incarnation: INCARNATION,

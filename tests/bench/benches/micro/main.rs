@@ -1,4 +1,5 @@
-//! What the layers below the doors cost: time and allocations for each command, without a socket or a cluster.
+//! Microbenchmarks of the state machine, the codecs and the store. They report time and allocations per command, in
+//! process and without sockets or a cluster.
 
 mod apply;
 mod codec;

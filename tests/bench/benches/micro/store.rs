@@ -1,5 +1,7 @@
-//! What the log costs for each entry, with and without the disk's part, and what apply costs with the mirror behind it.
-//! Allocations are those of the whole process, the log's and the mirror's own threads among them.
+//! Measures appending an entry to the log, with and without a sync, and applying commands while the state store records
+//! their changes.
+//!
+//! Allocations are counted for the whole process, so they include those of the store's background threads.
 
 use std::sync::Arc;
 
@@ -17,12 +19,12 @@ use trellis_types::{JobId, NodeId, Timestamp};
 
 use crate::costs::{BATCH_COMMANDS, Cost, batch, open_incarnation, per_command, put};
 
-/// A store in a folder of its own.
+/// A store in a temporary directory.
 struct StoreFixture {
     store: OpenStore,
     runtime: tokio::runtime::Runtime,
     next_index: u64,
-    /// Removed last.
+    /// The last field, so that the directory is deleted after the store is dropped.
     _dir: tempfile::TempDir,
 }
 
@@ -64,7 +66,7 @@ impl StoreFixture {
         LogEntry::new_normal(position.into(), payload)
     }
 
-    /// Appends one entry and waits until it is on the disk.
+    /// Appends one entry and waits until the log reports it as flushed.
     fn append(&mut self, entry: LogEntry) {
         append(&self.runtime, &mut self.store.log, entry);
     }
@@ -102,7 +104,7 @@ pub(crate) fn log(c: &mut Criterion) {
         let frame = encode_batch(&batch(1, &vec![(1, put(0)); commands]));
         per_command(c, name, |count| {
             let mut total = Cost::default();
-            // Fewer than are asked for, and counted up: an entry is large and a sync slow.
+            // Entries are large and syncs are slow, so measure at most 200 entries and extrapolate to `count`.
             let entries = count.min(200);
             for _ in 0..entries {
                 let entry = fixture.next_entry(&frame);
@@ -132,7 +134,10 @@ pub(crate) fn state_store(c: &mut Criterion) {
     });
 }
 
-/// Puts, and what comes then, applied and recorded in the mirror; waits as apply does when two windows are full.
+/// Measures applying `count` puts, and then the commands of `after_puts`, while the state store records the changes.
+///
+/// The cost includes waiting when the write-behind buffers are full, as on a real node (design 10.9). It excludes the
+/// log appends.
 fn apply_and_store(
     count: u64,
     after_puts: impl Fn(&mut dyn FnMut(&[(u64, Command)]), u64),
@@ -150,7 +155,8 @@ fn apply_and_store(
                 timestamp: Timestamp(seq),
                 content: EntryContent::Batches(vec![batch(seq, items)]),
             };
-            // A window is written only when the log holds what is in it.
+            // The state store writes a window only once the log is synced up to it (design 10.2), so append a
+            // placeholder entry.
             let log_entry = fixture.next_entry(&frame);
             let position = Position {
                 term: 1,

@@ -1,3 +1,8 @@
+//! The behavior of one simulated client: which request it sends next, and which latencies it records.
+//!
+//! An [`Actor`] does no I/O. It queues requests on its connections, and its thread writes them and passes the replies
+//! back. All times are nanoseconds since the thread started.
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -9,34 +14,38 @@ use super::connection::{Connection, PendingRequest};
 use super::tally::{Step, Tally};
 use crate::plan::Mix;
 
-/// Everybody's jobs are alike. The time to run is long, so that none is delivered twice.
+/// The priority of all jobs.
 const PRIORITY: Priority = Priority(1024);
+/// Long enough that no reservation expires during a run, which would deliver a job twice.
 const TTR: Seconds = Seconds(600);
-/// Longer than any patience: a reserve that waits so long has found out that a job is lost.
+/// Much longer than the default `--patience`, so that a lost job shows up as a missing reply.
 const RESERVE_TIMEOUT: Seconds = Seconds(600);
 
-/// One client, or a producer with its worker: what it has under way, and what it does next.
+/// One client, or with [`Mix::Delivery`] a producer and its worker.
 #[derive(Debug)]
 pub(super) struct Actor {
     mix: Mix,
-    /// Where it puts (and, in a cycle, reserves).
+    /// The index of the connection that puts jobs. With [`Mix::Cycle`] it also reserves and deletes them.
     pub(super) producer: usize,
-    /// Where its jobs are delivered, with [`Mix::Delivery`].
+    /// The index of the connection that reserves and deletes jobs with [`Mix::Delivery`].
     pub(super) worker: Option<usize>,
+    /// The most operations that may be in flight.
     depth: usize,
     body: Bytes,
     rotation: Option<TubeRotation>,
     in_flight: usize,
-    /// In an open loop: due, and not sent since `depth` operations are under way.
+    /// In an open loop, the due times of the operations that wait because `depth` operations are in flight.
     backlog: VecDeque<u64>,
-    /// When the puts that were not yet delivered began; delivered in this order.
+    /// The start times of the puts whose jobs have not reached the worker, oldest first. Jobs are delivered in this
+    /// order.
     undelivered_puts: VecDeque<u64>,
+    /// Counted only with [`Mix::Delivery`], as is `jobs_deleted`.
     puts_acknowledged: u64,
     jobs_deleted: u64,
     operations_started: u64,
 }
 
-/// The tubes that an actor goes through.
+/// The tubes of `--roam`. The actor switches to another one before each put.
 #[derive(Clone, Debug)]
 pub(super) struct TubeRotation {
     tubes: Arc<[TubeName]>,
@@ -44,27 +53,28 @@ pub(super) struct TubeRotation {
 }
 
 impl TubeRotation {
-    /// Begins at place `at` of some tubes, at least one.
+    /// Starts the rotation at `position`. `tubes` must not be empty.
     pub(super) fn new(tubes: Arc<[TubeName]>, position: usize) -> Self {
         Self { tubes, position }
     }
 
     fn next(&mut self) -> TubeName {
-        // A step that meets all of them, since it has no divisor in common with a round number.
+        // The stride is prime, so the rotation visits every tube unless their number is a multiple of it.
         self.position = (self.position + 7_919) % self.tubes.len();
         self.tubes[self.position].clone()
     }
 }
 
-/// What an actor may see and change while it acts.
+/// The parts of its thread's state that an actor uses while it handles an event.
 pub(super) struct ActorContext<'a> {
     pub(super) connections: &'a mut [Connection],
     pub(super) tally: &'a mut Tally,
-    /// Nanoseconds.
+    /// Nanoseconds since the thread started, like `measure_start` and `measure_end`.
     pub(super) now: u64,
     pub(super) measure_start: u64,
     pub(super) measure_end: u64,
-    /// In an open loop an operation counts by when it was due, else by when it ended.
+    /// In an open loop, a latency is recorded if its operation was due in the measured period. In a closed loop, it is
+    /// recorded if its step ends in that period.
     pub(super) open_loop: bool,
 }
 
@@ -116,7 +126,7 @@ impl Actor {
         }
     }
 
-    /// A worker waits before the first job comes.
+    /// Sends the worker's first reserve, if the actor has a worker, so that the first job finds it waiting.
     pub(super) fn start_worker(&mut self, context: &mut ActorContext<'_>) {
         if let Some(worker) = self.worker {
             let pending = PendingRequest {
@@ -128,14 +138,15 @@ impl Actor {
         }
     }
 
-    /// Closed loop: as many operations as may be under way.
+    /// Starts operations until `depth` are in flight. Only a closed loop calls this.
     pub(super) fn fill_pipeline(&mut self, context: &mut ActorContext<'_>) {
         while self.in_flight < self.depth {
             self.start_operation(context.now, context);
         }
     }
 
-    /// Open loop: an operation is due, or was a moment ago.
+    /// Starts an open-loop operation that became due at `due`, or adds it to the backlog if `depth` operations are in
+    /// flight.
     pub(super) fn on_due(&mut self, due: u64, context: &mut ActorContext<'_>) {
         if self.in_flight < self.depth {
             self.start_operation(due, context);
@@ -144,12 +155,12 @@ impl Actor {
         }
     }
 
-    /// True if every operation that was begun has ended.
+    /// Returns true if no operation is in flight or in the backlog.
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight == 0 && self.backlog.is_empty()
     }
 
-    /// Operations that were begun or due and have not ended.
+    /// Returns the number of operations in flight or in the backlog.
     pub(super) fn unfinished(&self) -> usize {
         self.in_flight + self.backlog.len()
     }
@@ -184,7 +195,8 @@ impl Actor {
         }
     }
 
-    /// An operation has ended, well or not; the next one begins if it may.
+    /// Ends an operation, whether it succeeded or failed. An open loop then starts the oldest one in the backlog, and a
+    /// closed loop starts a new one unless the measured period is over.
     fn finish_operation(&mut self, context: &mut ActorContext<'_>) {
         self.in_flight -= 1;
         if context.open_loop {
@@ -196,7 +208,7 @@ impl Actor {
         }
     }
 
-    /// Takes the reply that was awaited as `expected`.
+    /// Handles the reply to `pending`, and sends the operation's next request if there is one.
     pub(super) fn on_reply(
         &mut self,
         reply: &Reply,
@@ -250,7 +262,7 @@ impl Actor {
                     });
                 };
                 context.record(Step::Delivery, put_start, put_start);
-                // It waits for the next one at once, so that the next put finds it waiting.
+                // Pipeline the next reserve after the delete, so that the next put finds the worker waiting.
                 let pending = |step| PendingRequest {
                     step,
                     step_start: context.now,
@@ -279,7 +291,8 @@ impl Actor {
                 if step == Step::Use {
                     return;
                 }
-                // A pair whose put or delivery failed can't tell which job comes next; it stops.
+                // Only an actor without a worker continues. After a failure, a producer and its worker could no longer
+                // match deliveries to puts.
                 if self.worker.is_none() {
                     self.finish_operation(context);
                 }
@@ -287,7 +300,8 @@ impl Actor {
         }
     }
 
-    /// With a worker, an operation has ended when both sides have their answer.
+    /// Finishes a delivery operation once both the producer's put and the worker's delete are acknowledged. The two
+    /// replies can arrive in either order.
     fn finish_if_delivered(&mut self, context: &mut ActorContext<'_>) {
         if self.puts_acknowledged.min(self.jobs_deleted) + self.in_flight as u64
             > self.operations_started

@@ -1,3 +1,6 @@
+//! A client connection of the load driver. It is blocking during setup, and its thread makes it nonblocking for the
+//! run.
+
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,31 +13,34 @@ use trellis_wire::beanstalk::{Reply, Request};
 use super::codec::Codec;
 use super::tally::Step;
 
-/// What a reply is waited for.
+/// A request that awaits its reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingRequest {
     pub(super) step: Step,
-    /// Nanoseconds: when the step began. For the first step of an operation, when it was due.
+    /// When the step started, in nanoseconds. For the first step of an open-loop operation, this is when the operation
+    /// was due.
     pub(super) step_start: u64,
-    /// Nanoseconds: when the operation began, or was due.
+    /// When the operation started or, in an open loop, was due, in nanoseconds.
     pub(super) operation_start: u64,
 }
 
-/// A client's socket: what must still be written, and which replies are awaited, in order.
+/// A socket with its codec, its unwritten bytes and its pending requests.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) stream: TcpStream,
     pub(super) target: SocketAddr,
     codec: Box<dyn Codec>,
     pub(super) out: BytesMut,
+    /// The requests that await a reply, oldest first.
     pub(super) pending: VecDeque<PendingRequest>,
-    /// The socket was full: epoll tells when it has room.
+    /// The latest write found the socket's buffer full, so the thread must wait for epoll to report it writable.
     pub(super) write_blocked: bool,
+    /// An I/O or protocol error has ended the connection.
     pub(super) failed: bool,
 }
 
 impl Connection {
-    /// Connects, and says what must be said before the run, waiting for each answer.
+    /// Connects, and sends the `setup` requests one at a time. Each must be answered with `USING` or `WATCHING`.
     pub(super) fn open(
         target: SocketAddr,
         codec: Box<dyn Codec>,
@@ -66,7 +72,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Asks and waits for the answer, before the run.
+    /// Sends a request and waits for its reply. The socket must still be in blocking mode.
     pub(super) fn round_trip(&mut self, request: &Request) -> anyhow::Result<Reply> {
         self.codec.encode(request, &mut self.out);
         let mut bytes = [0; 1024];
@@ -84,18 +90,18 @@ impl Connection {
         }
     }
 
-    /// Puts a request behind what must still be written, and its reply behind those that are awaited.
+    /// Queues a request for the next [`Self::flush`], and records that it awaits a reply.
     pub(super) fn send(&mut self, request: &Request, pending: PendingRequest) {
         self.codec.encode(request, &mut self.out);
         self.pending.push_back(pending);
     }
 
-    /// The next reply of what was read.
+    /// Decodes the next reply from the bytes read so far. The codec may queue further output while doing so.
     pub(super) fn next_reply(&mut self) -> anyhow::Result<Option<Reply>> {
         self.codec.decode(&mut self.out)
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much of the queued output as the socket accepts without blocking.
     pub(super) fn flush(&mut self) -> std::io::Result<()> {
         while !self.out.is_empty() {
             match self.stream.write(&self.out) {
@@ -112,7 +118,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what is there, at most one scratch buffer full: epoll tells if there is more.
+    /// Reads once and passes the bytes to the codec. Epoll is level-triggered, so it reports the socket again if more
+    /// remain.
     pub(super) fn read(&mut self, scratch: &mut [u8]) -> std::io::Result<()> {
         match self.stream.read(scratch) {
             Ok(0) => Err(std::io::Error::new(

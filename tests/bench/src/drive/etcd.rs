@@ -1,4 +1,6 @@
-//! etcd's driver: its gRPC needs HTTP/2, so unlike the others it is no dialect on a plain socket.
+//! The driver for etcd. gRPC needs HTTP/2, so this uses tonic instead of a codec on a plain socket.
+//!
+//! A put writes a new key, and a cycle writes a key and deletes it. Only closed loops are supported.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -16,7 +18,7 @@ use super::thread::{random_body, thread_cpu};
 use super::{Timing, nanos};
 use crate::plan::{Mix, Plan};
 
-/// `etcdserverpb.PutRequest`, as far as it is used.
+/// The fields of `etcdserverpb.PutRequest` that the benchmark uses.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -25,25 +27,25 @@ struct PutRequest {
     value: Bytes,
 }
 
-/// `etcdserverpb.PutResponse`: that it came is enough.
+/// `etcdserverpb.PutResponse`, whose fields the benchmark ignores.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
-/// `etcdserverpb.DeleteRangeRequest` of one key.
+/// An `etcdserverpb.DeleteRangeRequest` for a single key.
 #[derive(Clone, PartialEq, prost::Message)]
 struct DeleteRangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
 }
 
-/// `etcdserverpb.DeleteRangeResponse`, as far as it is used.
+/// The field of `etcdserverpb.DeleteRangeResponse` that the benchmark uses.
 #[derive(Clone, PartialEq, prost::Message)]
 struct DeleteRangeResponse {
     #[prost(int64, tag = "2")]
     deleted: i64,
 }
 
-/// A thread's share of the connections, each a channel of its own.
+/// One thread's share of the connections. Each connection is a separate gRPC channel.
 #[derive(Debug)]
 pub(super) struct EtcdThread {
     runtime: tokio::runtime::Runtime,
@@ -56,7 +58,7 @@ pub(super) struct EtcdThread {
 }
 
 impl EtcdThread {
-    /// Opens the connections of thread number `index`. The keys are named after `run`.
+    /// Opens the connections of thread number `index`. All keys include `run_id`.
     pub(super) fn connect(
         plan: &Plan,
         run_id: &str,
@@ -83,7 +85,7 @@ impl EtcdThread {
         })
     }
 
-    /// Drives until the time is over and everything is answered.
+    /// Runs `depth` clients on each channel, until the measured period is over and every client has finished.
     pub(super) fn run(self) -> anyhow::Result<Tally> {
         let start = Instant::now();
         let tally = Rc::new(RefCell::new(Tally::new()));
@@ -136,7 +138,7 @@ async fn connect_channel(target: SocketAddr) -> anyhow::Result<Channel> {
         .with_context(|| format!("can't connect to {target}"))
 }
 
-/// Finds out whether a member takes a key, within `patience`.
+/// Checks that a member can put and delete a key within `timeout`, after connecting to it.
 pub(super) fn check_serving(target: SocketAddr, timeout: Duration) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -161,7 +163,7 @@ pub(super) fn check_serving(target: SocketAddr, timeout: Duration) -> anyhow::Re
     })
 }
 
-/// One that has one operation under way at a time.
+/// A client with one operation in flight at a time. It stops at its first failure.
 struct EtcdClient {
     grpc: tonic::client::Grpc<Channel>,
     key_prefix: String,
@@ -216,6 +218,7 @@ impl EtcdClient {
         (self.timing.measure_start..self.timing.measure_end).contains(&time)
     }
 
+    /// Records the latency of a step that ends now, if now is in the measured period. Returns the current time.
     fn record(&self, step: Step, step_start: u64) -> u64 {
         let now = nanos(self.start.elapsed());
         if self.is_measured(now) {

@@ -1,4 +1,14 @@
-//! One run: connections on a few threads, each thread a loop around its own epoll.
+//! The load driver, which runs one load and measures it.
+//!
+//! The connections are divided among a few threads. Each thread runs its own epoll loop and keeps its own [`Tally`],
+//! and the tallies are merged at the end. An `Actor` decides which beanstalkd requests a client sends, and a `Codec`
+//! translates them into the server's protocol. etcd needs gRPC, so it has a separate driver, [`EtcdThread`].
+//!
+//! In a *closed loop*, a client starts an operation when an earlier one finishes. In an *open loop*, operations are due
+//! at a fixed rate, however slowly the server replies.
+//!
+//! A run has three phases: a warm-up, the measured period, and a wait for the operations that are still in flight.
+//! Failures count in all three.
 
 mod actor;
 mod codec;
@@ -25,22 +35,22 @@ use tally::Tally;
 use thread::DriverThread;
 pub(crate) use thread::random_body;
 
-/// Moments of a run, in nanoseconds since the threads started together.
+/// The schedule of a run. `measure_start` and `measure_end` are nanoseconds since the threads started.
 #[derive(Clone, Copy, Debug)]
 struct Timing {
     measure_start: u64,
     measure_end: u64,
-    /// Without a reply for so long an operation has failed.
+    /// The nanoseconds without a reply after which the operations in flight count as failed.
     timeout: u64,
 }
 
-/// What drives a thread's share.
+/// The driver of one thread.
 enum Driver {
     Sockets(DriverThread),
     Etcd(EtcdThread),
 }
 
-/// Connects, drives, and sums up what all threads saw.
+/// Opens the connections, runs the load, and merges the results of all threads.
 pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
     let load = &plan.load;
     let load_average = load_average();
@@ -50,7 +60,7 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
         timeout: nanos(Duration::from_secs_f64(load.patience)),
     };
 
-    // New names for each run: what an earlier one left behind is not in the way.
+    // The ID makes the generated tube and key names unique, so that jobs left by an earlier run do not interfere.
     let since_epoch = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
@@ -63,7 +73,7 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
         });
     }
 
-    // All connections stand; now all threads start at one moment, and this one watches the servers' CPU meanwhile.
+    // All connections are open. The threads start together, and this thread samples the servers' CPU and memory usage.
     let barrier = Arc::new(Barrier::new(load.threads + 1));
     let join_handles: Vec<_> = threads
         .into_iter()
@@ -134,7 +144,10 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
     })
 }
 
-/// Finds out whether a server takes a job, within about `patience`.
+/// Checks that a server accepts a put. `timeout` applies to connecting and to each read, or for etcd to the put and
+/// delete together.
+///
+/// The test job is deleted again only with the beanstalkd protocol and etcd.
 pub(crate) fn check_serving(
     target: SocketAddr,
     protocol: Protocol,
@@ -179,7 +192,7 @@ fn sleep_until(deadline: Instant) {
     std::thread::sleep(deadline.saturating_duration_since(Instant::now()));
 }
 
-/// CPU seconds of each watched process; `None` if none is watched or one is gone.
+/// Returns the CPU time that each process has used, or `None` if `pids` is empty or a process no longer exists.
 fn server_cpu_seconds(pids: &[u32]) -> Option<Vec<f64>> {
     if pids.is_empty() {
         return None;

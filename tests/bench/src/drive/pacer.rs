@@ -1,20 +1,23 @@
-/// When operations are due, in an open loop: evenly spaced, dealt to the actors in turn.
+//! The schedule of an open loop.
+
+/// Generates evenly spaced due times for one thread's operations.
 ///
-/// An operation keeps the moment at which it was *due*, however late it is sent, and its latency counts from there. A
-/// server that stands still for a second is so charged for everything that a real crowd would have wanted meanwhile,
-/// not for the one operation per connection that a closed loop would have had under way.
+/// An operation's latency is measured from its due time, however late it is sent. This avoids *coordinated omission*: a
+/// server that stalls for a second delays every operation that was due in that second, whereas a closed loop would
+/// record only the few that were in flight.
 #[derive(Debug)]
 pub(super) struct Pacer {
-    /// Nanoseconds from one operation to the next.
+    /// The nanoseconds between two operations of this thread.
     interval: f64,
-    /// Operations dealt so far.
+    /// The number of operations issued so far.
     issued: u64,
-    /// Nanoseconds; so that several threads do not fire at the same moments.
+    /// The due time of the first operation, in nanoseconds. It differs between threads, so that they do not send at the
+    /// same instants.
     offset: f64,
 }
 
 impl Pacer {
-    /// `rate` operations per second in all, of which this thread takes every `threads`th, starting with number `index`.
+    /// Creates the pacer of thread number `index`, out of `threads` that together issue `rate` operations per second.
     pub(super) fn new(rate: f64, index: usize, threads: usize) -> Self {
         let global_interval = 1e9 / rate;
         Self {
@@ -24,12 +27,12 @@ impl Pacer {
         }
     }
 
-    /// When the next operation is due.
+    /// Returns the due time of the next operation, in nanoseconds since the start.
     pub(super) fn next_due(&self) -> u64 {
         (self.offset + self.interval * self.issued as f64) as u64
     }
 
-    /// Takes the next operation: its number, and when it was due.
+    /// Issues the next operation, and returns its number and due time.
     pub(super) fn advance(&mut self) -> (u64, u64) {
         let operation = (self.issued, self.next_due());
         self.issued += 1;

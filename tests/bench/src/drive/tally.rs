@@ -1,22 +1,24 @@
+//! The counters and latency histograms that a driver thread collects.
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// What is timed.
+/// A part of an operation, or a whole one, whose latency is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
-    /// use → `USING`; timed alone, it is no operation
+    /// From `use` to `USING`. With `--roam` it precedes each put, but does not count as an operation.
     Use,
-    /// put → `INSERTED`
+    /// From `put` to `INSERTED`.
     Put,
-    /// reserve → `RESERVED`, of a job that was there
+    /// From the reserve to `RESERVED`, in a cycle. The client has just put a job, so one is normally ready.
     Reserve,
-    /// delete → `DELETED`
+    /// From `delete` to `DELETED`.
     Delete,
-    /// put → `DELETED`, the three steps together
+    /// A whole cycle, from `put` to `DELETED`.
     Cycle,
-    /// put → `RESERVED` at a worker that waited elsewhere
+    /// From the producer's `put` to `RESERVED` on the waiting worker's connection.
     Delivery,
 }
 
@@ -33,19 +35,19 @@ impl Step {
     }
 }
 
-/// Failures that are kept in words; the rest are only counted.
+/// The number of failure messages to keep. Further failures are only counted.
 const FAILURE_MESSAGES_MAX: usize = 5;
 
-/// What one thread saw, or several together.
+/// The measurements of one thread, or the merged measurements of several.
 #[derive(Debug)]
 pub(super) struct Tally {
-    /// Operations that ended inside the measured time.
+    /// The number of operations that completed in the measured period.
     pub(super) operations: u64,
     pub(super) failed: u64,
     pub(super) failures: Vec<String>,
-    /// In nanoseconds.
+    /// A histogram for each step, in nanoseconds.
     pub(super) latencies: BTreeMap<Step, Histogram<u64>>,
-    /// What the thread itself used in the measured time.
+    /// The CPU time that the thread used in the measured period.
     pub(super) cpu: Duration,
 }
 
@@ -60,13 +62,12 @@ impl Tally {
         }
     }
 
-    /// Counts a step that took `nanos`.
     pub(super) fn record(&mut self, step: Step, nanos: u64) {
         let histogram = self.latencies.entry(step).or_insert_with(empty_histogram);
         histogram.saturating_record(nanos);
     }
 
-    /// Counts an operation that did not get the answer that it should have.
+    /// Counts a failure. `message` is called only if the message will be kept.
     pub(super) fn record_failure(&mut self, message: impl FnOnce() -> String) {
         self.failed += 1;
         if self.failures.len() < FAILURE_MESSAGES_MAX {
@@ -74,7 +75,7 @@ impl Tally {
         }
     }
 
-    /// Takes in what another thread saw, except its CPU.
+    /// Adds another thread's measurements, except for its CPU time.
     pub(super) fn merge(&mut self, other: &Self) {
         self.operations += other.operations;
         self.failed += other.failed;
@@ -83,13 +84,14 @@ impl Tally {
             .extend(other.failures.iter().take(capacity).cloned());
         for (step, histogram) in &other.latencies {
             let merged = self.latencies.entry(*step).or_insert_with(empty_histogram);
-            // Both have the same bounds, so nothing is out of range.
+            // Both histograms have the same bounds, so this cannot fail.
             let _ = merged.add(histogram);
         }
     }
 }
 
-/// 1 µs to 2 minutes at three digits, in nanoseconds; what is beyond counts as the bound.
+/// Creates a histogram of nanoseconds from 1 µs to 2 minutes, with three significant digits. [`Tally::record`] clamps
+/// larger values.
 fn empty_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1_000, 120_000_000_000, 3)
         .unwrap_or_else(|_| unreachable!("constant bounds"))

@@ -1,3 +1,8 @@
+//! The event loop of a driver thread, for all protocols that use a plain socket.
+//!
+//! Each iteration starts the open-loop operations that are due, writes the queued requests, waits for epoll, and passes
+//! the replies to the actors. The actors queue their next requests for the following iteration.
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,24 +21,25 @@ use super::tally::Tally;
 use super::{Timing, nanos};
 use crate::plan::{Mix, Plan};
 
-/// Bytes read from a socket at once.
+/// The most bytes read from a socket in one call.
 const SCRATCH_BYTES: usize = 64 << 10;
-/// Sockets that are looked at between two looks at the clock.
+/// The most epoll events handled in one iteration, before the loop checks again for due operations.
 const EVENTS_MAX: usize = 256;
-/// How long an answer may take before the run.
+/// The timeout for connecting, and for each read during setup.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long news of a stream takes from one NATS server to the others, generously.
+/// A generous estimate of the time until all NATS servers know of a new stream.
 const NATS_PROPAGATION_DELAY: Duration = Duration::from_millis(200);
-/// Failed operations after which a thread gives up: more of the same says nothing new.
+/// A thread stops after this many failures, because further ones would add no information.
 const FAILURES_MAX: u64 = 100;
 
-/// A thread's share of the connections and of the work.
+/// One thread's share of the connections and actors.
 #[derive(Debug)]
 pub(super) struct DriverThread {
     connections: Vec<Connection>,
-    /// Which actor a connection belongs to.
+    /// For each connection, the index of its actor.
     actor_by_connection: Vec<usize>,
     actors: Vec<Actor>,
+    /// `None` in a closed loop.
     pacer: Option<Pacer>,
     timing: Timing,
     tally: Tally,
@@ -41,7 +47,8 @@ pub(super) struct DriverThread {
 }
 
 impl DriverThread {
-    /// Opens the connections of thread number `index`. The tubes are named after `run`.
+    /// Opens the connections of thread number `index`. The tube names include `run_id`, unless `--tube` or `--roam`
+    /// chooses them.
     pub(super) fn connect(
         plan: &Plan,
         run_id: &str,
@@ -136,7 +143,8 @@ impl DriverThread {
         let connection = Connection::open(target, codec, setup, SETUP_TIMEOUT)?;
         connection.stream.set_nonblocking(true)?;
         if options.creates_tube && protocol == Protocol::Nats {
-            // The other servers hear of a new stream a moment later, and until then nobody answers there.
+            // The other NATS servers learn of a new stream a little later. Until then, requests to them get no
+            // responder.
             std::thread::sleep(NATS_PROPAGATION_DELAY);
         }
         let index = self.connections.len();
@@ -147,7 +155,8 @@ impl DriverThread {
         Ok(index)
     }
 
-    /// Drives until the time is over and everything is answered.
+    /// Runs the load until the measured period is over and all operations have finished. It stops early after too many
+    /// failures, when all connections have failed, or when no reply arrives within the timeout.
     pub(super) fn run(mut self) -> anyhow::Result<Tally> {
         let start = Instant::now();
         let mut scratch = vec![0; SCRATCH_BYTES];
@@ -266,13 +275,14 @@ impl DriverThread {
         }
     }
 
-    /// True if no answer is to come any more.
+    /// Returns true if the actor is idle or one of its connections has failed.
     fn is_done(&self, actor: &Actor) -> bool {
         let has_failed = |index: usize| self.connections[index].failed;
         actor.is_idle() || has_failed(actor.producer) || actor.worker.is_some_and(has_failed)
     }
 
-    /// How long nothing needs to be done unless a reply comes.
+    /// Returns how long epoll may wait: until the next operation is due or the measured period ends, and at most 100
+    /// ms.
     fn poll_timeout(&self, now: u64) -> Timespec {
         let mut wake_at = now + 100_000_000;
         if now < self.timing.measure_end {
@@ -288,7 +298,7 @@ impl DriverThread {
         }
     }
 
-    /// Takes all replies that are there. True if there was one.
+    /// Reads from a connection once, and passes each complete reply to its actor. Returns true if there was a reply.
     fn read_replies(&mut self, index: usize, now: u64, scratch: &mut [u8]) -> bool {
         let actor = &mut self.actors[self.actor_by_connection[index]];
         if self.connections[index].failed {
@@ -345,12 +355,12 @@ impl DriverThread {
         Ok(())
     }
 
-    /// A connection is lost, and with it every answer that it owed.
+    /// Marks a connection as failed. It records a failure for each pending request, or one if there is none.
     fn fail_connection(&mut self, index: usize, reason: &str) {
         let connection = &mut self.connections[index];
         connection.failed = true;
         let (target, unanswered) = (connection.target, connection.pending.len().max(1));
-        // The socket stays open until the end; it only must not wake the loop any more.
+        // The socket stays open until the run ends, but it must no longer wake the loop.
         let _ = epoll::delete(&self.epoll, &connection.stream);
         for _ in 0..unanswered {
             self.tally.record_failure(|| format!("{target}: {reason}"));
@@ -370,7 +380,7 @@ impl DriverThread {
     }
 }
 
-/// CPU that this thread has used so far.
+/// Returns the CPU time that the calling thread has used.
 pub(super) fn thread_cpu() -> Duration {
     let used = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(
@@ -379,7 +389,7 @@ pub(super) fn thread_cpu() -> Duration {
     )
 }
 
-/// Bytes that no compression makes shorter, the same for each run.
+/// Returns pseudorandom, and therefore incompressible, bytes. The seed is fixed, so every run gets the same body.
 pub(crate) fn random_body(bytes: usize) -> Bytes {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut body = Vec::with_capacity(bytes + 8);

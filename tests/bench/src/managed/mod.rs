@@ -1,4 +1,7 @@
-//! `trellis-bench managed`: managed queues and CPU cost, each as a ratio to a baseline in the same run.
+//! `trellis-bench managed`: measures webhooks, the HTTP API, SQS and CPU time, each as a ratio to a baseline.
+//!
+//! Each row of the table is the median of several pairs of runs: first the baseline, then the workload. A pair is
+//! repeated if it had too much *steal time*, in which the hypervisor ran other guests.
 
 mod sqs;
 mod webhooks;
@@ -17,9 +20,9 @@ use crate::plan::Mix;
 use crate::servers::{Server, WorkDir};
 use crate::{machine, table};
 
-/// `trellis-bench managed`
+/// The arguments of `trellis-bench managed`.
 #[derive(Debug, Args)]
-// A script sets defaults that its caller may override.
+// An option may be repeated, so that a script can set a default that its caller overrides.
 #[command(args_override_self = true)]
 pub(crate) struct ManagedArgs {
     #[command(flatten)]
@@ -53,7 +56,7 @@ pub(crate) struct ManagedArgs {
     jvm_warm_up: f64,
 }
 
-/// A workload and its baseline, each with its description.
+/// A row of the table: a workload and its baseline, each with its description.
 struct Row {
     id: &'static str,
     subject: (&'static str, Workload),
@@ -133,7 +136,7 @@ const SQS_BATCHES: (&str, Workload) = (
     Workload::Messages(Protocol::Sqs, SQS_BATCH_MAX),
 );
 
-/// A separate table, because it needs Java.
+/// These rows are not measured by default, because ElasticMQ needs Java.
 const SQS_ROWS: [Row; 4] = [
     Row {
         id: "sqs-elasticmq",
@@ -217,7 +220,8 @@ fn selected_rows(args: &ManagedArgs) -> Vec<&'static Row> {
     }
 }
 
-/// Consecutive rows that need ElasticMQ share one warm process, which `elasticmq` holds.
+/// Measures one pair per round. Consecutive rows that need ElasticMQ share the warmed-up process in `elasticmq`, and
+/// any other row stops it.
 fn measure_row(
     row: &Row,
     args: &ManagedArgs,
@@ -260,10 +264,10 @@ fn measure_pair(
     )
 }
 
-/// The stolen and the total CPU time since boot.
+/// Returns the machine's steal time and total CPU time since boot, in clock ticks.
 fn cpu_ticks() -> anyhow::Result<(f64, f64)> {
     let stat = std::fs::read_to_string("/proc/stat")?;
-    // The columns after the eighth, which is the stolen time, repeat parts of the first two.
+    // The eighth column is the steal time. The columns after it are guest times, which the first two already include.
     let columns = stat.split_whitespace().skip(1).take(8).map(str::parse);
     let ticks = columns.collect::<Result<Vec<f64>, _>>()?;
     Ok((

@@ -1,4 +1,4 @@
-//! Cycles of send, receive and delete, through the SQS protocol or the HTTP API.
+//! Measures cycles of send, receive and delete, through the SQS protocol or the HTTP API.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::servers::{Server, WorkDir};
 const CONNECTIONS: usize = 64;
 const QUEUE: &str = "cycles";
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The warm-up alternates between the two loads, so that the compiled code suits both.
+/// The batch sizes of ElasticMQ's warm-up. They alternate, so that the JVM optimizes its code for both.
 const WARM_UP_BATCHES: [usize; 6] = [1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX];
 
 pub(super) fn load(args: &ManagedArgs, protocol: Protocol, batch: usize) -> Load {
@@ -27,7 +27,7 @@ pub(super) fn load(args: &ManagedArgs, protocol: Protocol, batch: usize) -> Load
     }
 }
 
-/// Returns the messages per second.
+/// Runs `load` and returns the messages per second. With SQS, it then checks that the queue is empty and deletes it.
 pub(super) fn measure_cycles(targets: &[String], load: &Load) -> anyhow::Result<f64> {
     let result = drive::run(&Plan::new(targets, load, &[])?)?;
     ensure!(report_failures(&result), "operations failed");
@@ -37,7 +37,7 @@ pub(super) fn measure_cycles(targets: &[String], load: &Load) -> anyhow::Result<
     Ok(result.per_second)
 }
 
-/// Starts ElasticMQ and loads it, because the JVM is slow until it has compiled the hot code.
+/// Starts ElasticMQ and warms it up, because the JVM is slow until it has compiled the hot code.
 pub(super) fn start_warm_elasticmq(
     jars: &Path,
     args: &ManagedArgs,
@@ -56,8 +56,8 @@ pub(super) fn start_warm_elasticmq(
     Ok(server)
 }
 
-/// Fails if messages remain, because a delete can report success without deleting. Deletes the queue, so that a server
-/// that is used again keeps nothing from this run.
+/// Checks that the queue is empty, because `DeleteMessage` can report success without deleting anything. Then deletes
+/// the queue, so that a reused server keeps nothing from this run.
 fn delete_empty_queue(address: &str) -> anyhow::Result<()> {
     let config = Agent::config_builder()
         .proxy(None)

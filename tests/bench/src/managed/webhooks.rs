@@ -1,4 +1,4 @@
-//! Webhook loads, set up through the HTTP API.
+//! Measures webhook throughput and latency. The queues are set up through the HTTP API.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -13,14 +13,14 @@ use ureq::Agent;
 use crate::drive::{random_body, send_body};
 use crate::pair::median;
 
-/// The messages of one send.
+/// The most messages in one send.
 const BATCH_MESSAGES_MAX: usize = 100;
-/// The connections that create and fill queues.
+/// The number of threads that create and fill queues.
 const FILL_THREADS: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// How long a cluster may deliver nothing.
+/// The longest wait for an API response, for a single webhook, or for the first tenth of a backlog to drain.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The time between lone messages, in which the cluster becomes idle.
+/// The pause before each message of the latency measurement, which lets the cluster become idle.
 const LONE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A client of one node's HTTP API.
@@ -29,13 +29,13 @@ pub(super) struct Api {
     address: String,
 }
 
-/// Messages that wait for a webhook.
+/// The messages to queue up before webhook delivery starts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Backlog {
     pub(super) queues: usize,
     pub(super) messages: usize,
     pub(super) body_bytes: usize,
-    /// Of each queue; `None` is the default.
+    /// The webhook concurrency of each queue, or `None` for the server's default.
     pub(super) concurrency: Option<u32>,
 }
 
@@ -81,7 +81,8 @@ impl Api {
         Ok(())
     }
 
-    /// Fills queues while outgoing traffic is paused. Returns the number of messages.
+    /// Pauses outgoing traffic, then creates the queues and fills them. Returns the number of messages sent, which is
+    /// rounded up to equal, whole batches per queue.
     fn fill(&self, backlog: Backlog, receiver: &str) -> anyhow::Result<usize> {
         self.call("POST", "outgoing/pause", "")?;
         let per_queue = backlog.messages.div_ceil(backlog.queues);
@@ -116,7 +117,7 @@ fn in_parallel(
     })
 }
 
-/// The number of jobs in all tubes and states, from beanstalkd's `stats`.
+/// Returns the number of jobs in all tubes and states, from the beanstalkd `stats` command.
 fn count_jobs(connection: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
     connection.get_mut().write_all(b"stats\r\n")?;
     let mut header = String::new();
@@ -135,8 +136,10 @@ fn count_jobs(connection: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
     Ok(counts.sum::<Result<usize, _>>()?)
 }
 
-/// Returns the deliveries per second while a backlog drains. Its first and last tenth are not measured, and the
-/// measurement ends after `limit`. `tubes` is a node's beanstalkd address.
+/// Fills queues with a backlog, and returns the deliveries per second while it drains to `receiver`.
+///
+/// The first and last tenth of the backlog are not measured, and the measurement ends after `limit` at the latest. The
+/// remaining messages are counted through `beanstalk_address`.
 pub(super) fn drain_rate(
     api: &Api,
     beanstalk_address: &str,
@@ -163,13 +166,15 @@ pub(super) fn drain_rate(
         remaining_at_end < remaining_at_start,
         "{remaining_at_start} of {total} messages were left at the start of the measurement, and as many at its end"
     );
-    // A dropped message also leaves the backlog.
+    // A message that is dropped after failed deliveries also leaves the backlog. Check the first queue for such
+    // failures.
     let totals = &api.call("GET", "queues/hooks-0/stats", "")?["totals"];
     ensure!(totals["failed"] == 0, "deliveries failed: {totals}");
     Ok((remaining_at_start - remaining_at_end) as f64 / (end - start).as_secs_f64())
 }
 
-/// Returns the median microseconds from the start of a send until its webhook arrives, on an otherwise idle cluster.
+/// Returns the median time from the start of a send until its webhook arrives, in microseconds. Messages are sent one
+/// at a time to an otherwise idle cluster.
 pub(super) fn lone_latency(
     api: &Api,
     body_bytes: usize,
@@ -178,7 +183,7 @@ pub(super) fn lone_latency(
     let listener = TcpListener::bind("127.0.0.1:0")?;
     api.create_webhook("lone", &listener.local_addr()?.to_string(), None)?;
     let (sender, arrivals) = mpsc::channel();
-    // Blocks in `accept` until this process exits.
+    // This thread accepts connections until the process exits.
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let sender = sender.clone();
@@ -195,7 +200,7 @@ pub(super) fn lone_latency(
             .context("no webhook arrived")?;
         Ok((arrival - start).as_secs_f64() * 1e6)
     };
-    // The first delivery waits until a node has noticed the new consumer.
+    // Discard the first delivery, which includes the time until a node notices the new consumer.
     deliver()?;
     let (mut latencies, deadline) = (vec![deliver()?], Instant::now() + duration);
     while Instant::now() < deadline {

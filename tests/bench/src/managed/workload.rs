@@ -1,5 +1,5 @@
-//! The workloads. Each is measured on servers that are started for it, so that no earlier load affects it.
-//! The exception is ElasticMQ, which needs a long warm-up.
+//! The workloads of `trellis-bench managed`. Each run starts new servers, so that no earlier load affects it. The
+//! exception is ElasticMQ, which needs a long warm-up.
 
 use std::time::Duration;
 
@@ -13,37 +13,39 @@ use crate::measurement::{RunResult, peak_rss_bytes};
 use crate::plan::{Load, Mix, Plan, report_failures};
 use crate::servers::{NatsSync, Server, WorkDir, free_ports};
 
-/// The distance from a node's beanstalkd port to its HTTP API, in `trellis local`.
+/// In `trellis local`, a node's HTTP API port is its beanstalkd port plus this offset.
 const API_PORT_OFFSET: u16 = 3;
 const BATCH_MESSAGES: usize = 100;
 const BATCH_CONNECTIONS: usize = 8;
 
-/// A system that both speaks beanstalkd's protocol and has its CPU time measured.
+/// The server whose CPU time is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum System {
     Trellis,
     Beanstalkd,
 }
 
+/// A measurement. Each variant's comment states the value that it yields.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Workload {
-    /// Webhooks per second into nginx, from this many queues with this concurrency each.
+    /// Webhooks per second delivered to nginx, from this many queues with this concurrency each.
     Webhooks(usize, Option<u32>),
-    /// Microseconds from a lone HTTP send to its webhook.
+    /// The median microseconds from a single HTTP send to its webhook, on an idle cluster.
     LoneWebhook,
-    /// Microseconds from a lone put to a waiting worker.
+    /// The median microseconds from a put to its delivery to a waiting worker, at 100 puts per second.
     LoneDelivery,
-    /// Cycles per second over this many connections to all nodes.
+    /// Cycles of put, reserve and delete per second, over this many connections spread across all nodes.
     Cycles(usize),
-    /// Sends per second over 64 connections to one node.
+    /// Sends or puts per second, over 64 connections to one node.
     Sends(Protocol),
-    /// Messages per second that are sent, pulled and settled in batches.
+    /// Messages per second that are sent, pulled and acknowledged in batches of [`BATCH_MESSAGES`].
     Batches(Protocol),
-    /// Messages per second that are sent, received and deleted in batches of this size, over 64 connections to all nodes.
+    /// Messages per second that are sent, received and deleted in batches of this size, over 64 connections spread
+    /// across all nodes.
     Messages(Protocol, usize),
-    /// The same load on one ElasticMQ.
+    /// The load of [`Self::Messages`] on one ElasticMQ process, with this batch size.
     ElasticMq(usize),
-    /// Microseconds of CPU time per operation in the busiest process, over this many connections.
+    /// Microseconds of CPU time per operation in the busiest server process, with this many connections.
     CpuTime(System, Mix, usize),
 }
 
@@ -51,7 +53,7 @@ pub(super) enum Workload {
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Sample {
     pub(super) value: f64,
-    /// The highest resident memory of any server process.
+    /// The largest peak resident memory among the server's processes.
     pub(super) peak_bytes: u64,
 }
 

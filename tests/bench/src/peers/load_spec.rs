@@ -1,3 +1,5 @@
+//! The short notation for a load that `--loads` and the report use.
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -7,24 +9,23 @@ use super::peer::Peer;
 use crate::comparison::ComparisonArgs;
 use crate::plan::{Load, Mix};
 
-/// A load as it is asked for: `mix:connections`, `mix:connections:depth` or `mix:connections:depth:bytes`, as `put:256`,
-/// `put:1:1000` and `put:64:1:8192`.
+/// A load in the form `mix:connections[:depth[:body_bytes]]`, such as `put:256`, `put:1:1000` or `put:64:1:8192`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LoadSpec {
     pub(crate) mix: Mix,
     pub(crate) connections: usize,
     pub(crate) depth: usize,
-    /// Of a body; `None` for as many as all loads have.
+    /// The body size, or `None` to use `--body-bytes`.
     pub(crate) body_bytes: Option<usize>,
 }
 
 impl LoadSpec {
-    /// True if `peer` can be asked for this.
+    /// Returns false for deliveries on etcd, whose driver has no waiting workers.
     pub(crate) fn is_supported_by(self, peer: Peer) -> bool {
         peer != Peer::Etcd || self.mix != Mix::Delivery
     }
 
-    /// What to do, in the peer's words or (without one) in Trellis'.
+    /// Returns the full load, in the protocol of `peer`. `None` stands for Trellis, which gets the beanstalkd protocol.
     pub(crate) fn load(self, peer: Option<Peer>, comparison: &ComparisonArgs) -> Load {
         let load = comparison.load(self.mix, self.connections, self.depth);
         Load {

@@ -1,8 +1,11 @@
-//! Every durable queue that is installed here beside a Trellis cluster, under the same loads, in one table.
+//! `trellis-bench peers`: compares a Trellis cluster with other queue servers under the same loads. Here a *peer* is
+//! such a competing system, not a Raft peer.
 //!
-//! One peer at a time runs beside Trellis, both with their data on one disk and nothing left from an earlier load. They
-//! are loaded in turn, peer, Trellis, peer, Trellis, so that what else the machine does strikes both alike; who is not
-//! loaded stays idle, and how much CPU it takes meanwhile is told.
+//! One peer at a time runs next to Trellis, with their data on the same disk. Each load gets a new Trellis cluster and,
+//! unless the peer is slow to start, a new peer. The rounds alternate between the two, so that other activity on the
+//! machine affects both alike. The CPU usage of the idle server is reported too.
+//!
+//! Syncs are counted afterward in separate runs, because `strace` slows a server down.
 
 mod load_spec;
 mod peer;
@@ -27,41 +30,42 @@ use crate::plan::{Load, Plan, report_failures};
 use crate::servers::{Launcher, Server, WorkDir, program_version};
 use crate::{disk, drive, machine, table};
 
-/// Loads beside every peer: those for which a bar is set, and for each peer what stands beside them.
+/// The loads for every peer by default. These are the loads that have a rate target.
 const DEFAULT_LOADS: &str = "put:256 cycle:256 put:1:1000";
-/// Beside the first peer only: bars of Trellis alone.
+/// Further default loads, whose targets concern only Trellis. They run only with the first installed peer.
 const FIRST_PEER_LOADS: &str = "put:1 delivery:1";
-/// Connections of `--full`, each with puts and with cycles.
+/// The connection counts at which `--full` measures puts and cycles.
 const CONNECTIONS_FULL: &str = "1 16 64 256 1024";
-/// Beside those, with `--full`.
+/// The additional loads of `--full`.
 const LOADS_FULL: &str = "put:1:1000 put:16:64 delivery:1 delivery:16";
-/// Bytes of the bodies with which `--full` does it all once more.
+/// `--full` repeats all its loads with this body size.
 const BODY_BYTES_FULL: usize = 8192;
-/// Above this share of a core the client's thread may be what limits a figure.
+/// If a load generator thread uses at least this fraction of a core, it may be the bottleneck.
 const CLIENT_BUSY_CORES: f64 = 0.9;
 
-/// `trellis-bench peers`
+/// The arguments of `trellis-bench peers`.
 #[derive(Debug, Args)]
 pub(crate) struct PeersArgs {
     #[command(flatten)]
     comparison: ComparisonArgs,
-    /// Peers, with spaces or commas between them; all of them if it is empty.
+    /// Systems to compare with, separated by spaces or commas. The default is all of them.
     #[arg(long, default_value = "")]
     peers: String,
-    /// Loads, as `put:256`, `cycle:64`, `delivery:1`, with a depth `put:1:1000`, with a body's bytes `put:64:1:8192`; those
-    /// with a bar if it is empty.
+    /// Loads in the form mix:connections[:depth[:bytes]], such as `put:256` or `put:64:1:8192`. The default is the
+    /// loads that have a target.
     #[arg(long, default_value = "")]
     loads: String,
-    /// Numbers of connections: puts and cycles at each of them, instead of the loads.
+    /// Measure puts and cycles at each of these connection counts, instead of --loads.
     #[arg(long, default_value = "")]
     connections: String,
     /// Operations in flight per connection, with --connections.
     #[arg(long, default_value_t = 1)]
     depth: usize,
-    /// All numbers of connections, pipelined puts and deliveries, with bodies of 256 bytes and 8 KiB: some hours.
+    /// Measure 1 to 1,024 connections, pipelined puts and deliveries, and repeat them with 8 KiB bodies. This takes
+    /// hours.
     #[arg(long)]
     full: bool,
-    /// Count no fsyncs.
+    /// Do not count fsyncs.
     #[arg(long)]
     no_syncs: bool,
 }
@@ -86,7 +90,7 @@ impl PeersArgs {
             .collect()
     }
 
-    /// Loads of each peer, and those beside the first one only.
+    /// Returns the loads for every peer, and those for the first peer only.
     fn load_specs(&self) -> anyhow::Result<(Vec<LoadSpec>, Vec<LoadSpec>)> {
         let by_connections = |list: &str, depth: usize| -> anyhow::Result<Vec<LoadSpec>> {
             let specs_by_mix = ["put", "cycle"].iter().flat_map(|mix| {
@@ -122,8 +126,10 @@ fn parse_specs(list: &str) -> anyhow::Result<Vec<LoadSpec>> {
     split_list(list).map(str::parse).collect()
 }
 
-/// Measures every peer under every load and prints the table and the bars. What fails is no result, and the rest goes on.
-/// False if anything that is installed has no result.
+/// Measures each selected, installed peer under the loads that it supports, and prints the table and the targets.
+///
+/// A failed measurement does not stop the others. Returns false if an operation failed or a measurement is missing. A
+/// missed target is only printed.
 pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
     let start = Instant::now();
     let comparison = &args.comparison;
@@ -188,7 +194,7 @@ pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
 
     let (all, missing) = (bench.results, bench.missing);
     print_table(&specs, &first_peer_specs, &all);
-    // The bars are set for one size.
+    // The targets are defined for 256-byte bodies.
     if comparison.body_bytes == 256 {
         for line in targets::verdicts(&all) {
             println!("{line}");
@@ -208,7 +214,7 @@ pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
     Ok(missing.is_empty() && all.iter().all(PeerResult::succeeded))
 }
 
-/// A line at once, so that who waits sees it going.
+/// Prints a result as soon as it is available, to show progress.
 fn print_progress(result: &PeerResult) {
     let ratio = result
         .ratio()
@@ -254,7 +260,7 @@ fn print_table(specs: &[LoadSpec], first_peer_specs: &[LoadSpec], results: &[Pee
     println!("\n{}", table::format_table(HEADER, rows));
 }
 
-/// Where the client may be what was measured.
+/// Returns a warning for each measurement in which the load generator may have been the bottleneck.
 fn busy_client_warnings(results: &[PeerResult]) -> Vec<String> {
     let sides = results.iter().flat_map(|result| {
         let peer_side = (result.peer.title(), &result.of_peer);
@@ -274,19 +280,20 @@ fn busy_client_warnings(results: &[PeerResult]) -> Vec<String> {
         .collect()
 }
 
+/// The state of one `trellis-bench peers` invocation.
 struct Bench<'a> {
     comparison: &'a ComparisonArgs,
     work_dir: &'a WorkDir,
     count_syncs: bool,
-    /// By load.
+    /// Trellis's syncs per 1,000 operations, by the text of the load.
     trellis_syncs_cache: BTreeMap<String, f64>,
     results: Vec<PeerResult>,
-    /// What has no result, and why.
+    /// A line for each measurement that could not be made, with the reason.
     missing: Vec<String>,
 }
 
 impl Bench<'_> {
-    /// Measures a peer under some loads, each beside a new Trellis.
+    /// Measures `peer` and Trellis under each of `specs`. Then counts their syncs, if that is enabled.
     fn measure(&mut self, peer: Peer, specs: &[LoadSpec]) {
         let first_result = self.results.len();
         let mut peer_server = PeerServer::new(peer, self.work_dir, false);
@@ -339,7 +346,8 @@ impl Bench<'_> {
         Server::trellis(&self.comparison.trellis, self.comparison.nodes, launcher)
     }
 
-    /// A peer and Trellis in turn under one load.
+    /// Measures the peer and a new Trellis cluster under one load, in alternating rounds. It stops after a round in
+    /// which an operation failed.
     fn measure_load(
         &self,
         peer_server: &mut PeerServer<'_>,
@@ -371,7 +379,8 @@ impl Bench<'_> {
         Ok(result)
     }
 
-    /// Once per load is enough: whoever is beside it does nothing then.
+    /// Returns Trellis's syncs per 1,000 operations under a load. The value does not depend on the peer, so it is
+    /// cached.
     fn trellis_syncs(&mut self, spec: LoadSpec) -> anyhow::Result<f64> {
         let name = spec.to_string();
         if let Some(cached) = self.trellis_syncs_cache.get(&name) {
@@ -385,11 +394,13 @@ impl Bench<'_> {
     }
 }
 
-/// Calls that make data durable, per 1,000 operations, of all processes of a server that is traced.
+/// Runs `load` on a server that was started under `strace`, and returns the sync calls of all its processes per 1,000
+/// operations.
 fn measure_syncs(server: &Server, load: Load, launcher: &Launcher) -> anyhow::Result<f64> {
     let plan = Plan::new(&server.targets, &load, &[])?;
     let result = drive::run(&plan)?;
-    // The driver ends when all is answered; the measured time is what lies at its end.
+    // The driver returns once the last operations have finished, so the measured period is approximately the last
+    // `load.seconds` before now.
     let end = syncs::unix_time();
     anyhow::ensure!(
         report_failures(&result),
@@ -400,7 +411,7 @@ fn measure_syncs(server: &Server, load: Load, launcher: &Launcher) -> anyhow::Re
     Ok(calls as f64 / result.operations.max(1) as f64 * 1000.0)
 }
 
-/// Measures one while `idle` does nothing, and notes what that took.
+/// Runs `plan`, and appends to `idle_cores` the CPU usage of the `idle` server during the run.
 fn run_with_idle_server(
     plan: &Plan,
     idle: &Server,

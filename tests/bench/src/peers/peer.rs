@@ -1,3 +1,5 @@
+//! The systems that Trellis is compared with, and how to find, describe and start each.
+
 use std::path::PathBuf;
 
 use clap::ValueEnum;
@@ -5,29 +7,30 @@ use clap::ValueEnum;
 use crate::drive::Protocol;
 use crate::servers::{Launcher, NatsSync, Server, program_version};
 
-/// A queue (or, for a lower bound, a store) that Trellis is measured against.
+/// A queue server in a specific configuration. etcd is not a queue, and serves as a reference for a store that uses
+/// Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Peer {
-    /// beanstalkd without a log.
+    /// beanstalkd without a binlog.
     Beanstalkd,
-    /// beanstalkd with a log as it syncs it by default.
+    /// beanstalkd with a binlog and its default sync interval.
     BeanstalkdLog,
-    /// beanstalkd with a log that is synced at every write.
+    /// beanstalkd with a binlog that is synced on every write.
     BeanstalkdF0,
-    /// One Redis whose log is synced at every write.
+    /// One Redis server whose append-only file is synced before each reply.
     Redis,
-    /// Three RabbitMQ nodes and a quorum queue.
+    /// Three RabbitMQ nodes with a quorum queue.
     Rabbitmq,
     /// Three NATS servers that sync before they acknowledge.
     NatsAlways,
-    /// Three NATS servers that sync as they do by default.
+    /// Three NATS servers with the default sync interval.
     Nats,
     /// Three etcd members.
     Etcd,
 }
 
-/// Where Debian's package puts the release's own scripts.
+/// The directory in which Debian's package installs the upstream RabbitMQ release, with its original scripts.
 const RABBITMQ_RELEASES: &str = "/usr/lib/rabbitmq/lib";
 const ERLANG_RELEASES: &str = "/usr/lib/erlang/releases";
 
@@ -45,7 +48,7 @@ impl Peer {
         }
     }
 
-    /// How it was set, and what its acknowledgement means.
+    /// Describes the peer's configuration and what its acknowledgement guarantees, for the report.
     pub(crate) fn settings(self) -> &'static str {
         match self {
             Self::Beanstalkd => "one process, in memory: a crash loses all",
@@ -73,7 +76,6 @@ impl Peer {
         }
     }
 
-    /// What its clients speak.
     pub(crate) fn protocol(self) -> Protocol {
         match self {
             Self::Beanstalkd | Self::BeanstalkdLog | Self::BeanstalkdF0 => Protocol::Beanstalk,
@@ -84,7 +86,7 @@ impl Peer {
         }
     }
 
-    /// True if starting it takes so long that one start has to do for all loads.
+    /// Returns true if the peer takes so long to start that one instance is reused for all loads.
     pub(crate) fn starts_slowly(self) -> bool {
         self == Self::Rabbitmq
     }
@@ -99,7 +101,7 @@ impl Peer {
         }
     }
 
-    /// Its program; `None` if it is not installed.
+    /// Returns the path of the peer's executable, or `None` if it is not installed.
     pub(crate) fn program(self) -> Option<PathBuf> {
         let name = self.program_name();
         if self == Self::Rabbitmq {
@@ -115,7 +117,7 @@ impl Peer {
             .find(|program| program.is_file())
     }
 
-    /// In its own words.
+    /// Returns the peer's version, for the report.
     pub(crate) fn version(self) -> String {
         let Some(program) = self.program() else {
             return "not installed".to_owned();
@@ -125,7 +127,8 @@ impl Peer {
                 program_version(&program, "-v")
             }
             Self::Rabbitmq => {
-                // Asking it starts a whole Erlang; its folder has the version in its name.
+                // Running RabbitMQ would start an Erlang VM, so take the version from the name of its release
+                // directory.
                 let release = program.ancestors().nth(2);
                 release
                     .and_then(|path| path.file_name())
@@ -137,7 +140,7 @@ impl Peer {
         version.unwrap_or_else(|| "of unknown version".to_owned())
     }
 
-    /// Starts it.
+    /// Starts the peer and waits until it accepts a put.
     pub(crate) fn start(self, launcher: &Launcher) -> anyhow::Result<Server> {
         let program = self
             .program()
@@ -155,7 +158,7 @@ impl Peer {
     }
 }
 
-/// The release of Erlang that is installed: a folder named by a number.
+/// Returns the installed Erlang release, which is the name of a numbered directory.
 fn erlang_release() -> String {
     let releases = std::fs::read_dir(ERLANG_RELEASES).into_iter().flatten();
     releases

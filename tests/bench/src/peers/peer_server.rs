@@ -1,7 +1,9 @@
+//! Starts and stops a peer's server between loads.
+
 use super::peer::Peer;
 use crate::servers::{Launcher, Server, WorkDir};
 
-/// A peer that is started when it is needed: a new one for each load, or for all of them if starting takes long.
+/// A peer's server, started on demand. Each load gets a new instance, unless the peer is slow to start.
 #[derive(Debug)]
 pub(super) struct PeerServer<'a> {
     peer: Peer,
@@ -11,7 +13,7 @@ pub(super) struct PeerServer<'a> {
 }
 
 impl<'a> PeerServer<'a> {
-    /// With `traced`, its calls that make data durable are written down.
+    /// If `traced` is set, the server runs under `strace`, which records its sync calls.
     pub(super) fn new(peer: Peer, work_dir: &'a WorkDir, traced: bool) -> Self {
         Self {
             peer,
@@ -25,7 +27,6 @@ impl<'a> PeerServer<'a> {
         self.peer
     }
 
-    /// It, running.
     pub(super) fn get_or_start(&mut self) -> anyhow::Result<&(Server, Launcher)> {
         let running = match self.running.take() {
             Some(running) => running,
@@ -40,7 +41,7 @@ impl<'a> PeerServer<'a> {
         Ok(self.running.insert(running))
     }
 
-    /// A load has ended, well or not. What failed once is not trusted with the next one.
+    /// Stops the server, unless it is slow to start and can be reused. A server is not reused after a failed load.
     pub(super) fn on_load_finished(&mut self, succeeded: bool) {
         if !succeeded || !self.peer.starts_slowly() {
             self.running = None;

@@ -1,3 +1,5 @@
+//! The result of comparing Trellis with one peer under one load, and its rows in the table.
+
 use serde::Serialize;
 
 use super::load_spec::LoadSpec;
@@ -7,27 +9,29 @@ use crate::measurement::{Latency, RunResult};
 use crate::pair::median_by;
 use crate::table;
 
-/// A peer and Trellis in turn under one load.
+/// The alternating rounds of a peer and Trellis under one load.
 #[derive(Debug, Serialize)]
 pub(crate) struct PeerResult {
     #[serde(serialize_with = "as_text")]
     pub(crate) task: LoadSpec,
     pub(crate) peer: Peer,
-    /// The disk just before.
+    /// The disk's sync latency just before the first round.
     pub(crate) disk: disk::SyncLatency,
+    /// The peer's result in each round.
     pub(crate) of_peer: Vec<RunResult>,
+    /// Trellis's result in each round.
     pub(crate) of_trellis: Vec<RunResult>,
-    /// CPU that each used while the other was loaded, in cores.
+    /// The peer's mean CPU usage while Trellis was under load, in cores. `idle_trellis_cores` is the reverse.
     pub(crate) idle_peer_cores: f64,
     pub(crate) idle_trellis_cores: f64,
-    /// Calls that make data durable, per 1,000 operations, of all processes; `None` if it was not counted.
+    /// The sync calls of all the peer's processes per 1,000 operations, or `None` if they were not counted.
     pub(crate) syncs_of_peer: Option<f64>,
     pub(crate) syncs_of_trellis: Option<f64>,
     pub(crate) trellis_nodes: u16,
 }
 
 impl PeerResult {
-    /// Nothing measured yet.
+    /// Creates a result without any rounds.
     pub(crate) fn new(
         spec: LoadSpec,
         peer: Peer,
@@ -48,7 +52,7 @@ impl PeerResult {
         }
     }
 
-    /// True if no operation failed.
+    /// Returns true if no operation failed in any round.
     pub(crate) fn succeeded(&self) -> bool {
         self.of_peer
             .iter()
@@ -56,7 +60,7 @@ impl PeerResult {
             .all(|round| round.failed == 0)
     }
 
-    /// Trellis' rate to the peer's: the median over the pairs of rounds. `None` if an operation failed.
+    /// Returns the median over the rounds of Trellis's rate divided by the peer's, or `None` if an operation failed.
     pub(crate) fn ratio(&self) -> Option<f64> {
         let mut ratios: Vec<f64> = self
             .of_peer
@@ -89,7 +93,8 @@ impl PeerResult {
     }
 }
 
-/// One server's line of the table.
+/// Returns the table row of one server. If any of its operations failed, the row shows the number of failures instead
+/// of measurements.
 pub(crate) fn table_row(
     result: &PeerResult,
     name: &str,
@@ -138,14 +143,14 @@ pub(crate) fn table_row(
     ]
 }
 
-/// How much of a core the client's busiest thread took.
+/// Returns the CPU usage of the load generator's busiest thread, as the median over `rounds`.
 pub(crate) fn client_cpu_cores(rounds: &[RunResult]) -> f64 {
     median_by(rounds, |round| {
         round.own_cpu_by_thread.iter().copied().fold(0.0, f64::max)
     })
 }
 
-/// What [`row`] is under.
+/// The column titles for [`table_row`].
 pub(crate) const HEADER: &[&str] = &[
     "load",
     "server",

@@ -1,4 +1,5 @@
-//! How often a server makes data durable, counted in a pass of its own: being watched slows it.
+//! Counts a server's sync calls in the output of `strace`. Tracing slows the server down, so this is done in a separate
+//! run.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 
-/// Why calls can't be counted here; `None` if they can.
+/// Returns the reason why `strace` does not work on this machine, or `None` if it works.
 pub(crate) fn unavailable_reason() -> Option<String> {
     let result = Command::new("strace")
         .args(["-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e"])
@@ -25,7 +26,7 @@ pub(crate) fn unavailable_reason() -> Option<String> {
     }
 }
 
-/// Seconds since the epoch, as strace writes them.
+/// Returns the seconds since the Unix epoch, which is the format of the timestamps of `strace -ttt`.
 pub(crate) fn unix_time() -> f64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -33,7 +34,7 @@ pub(crate) fn unix_time() -> f64 {
         .as_secs_f64()
 }
 
-/// Calls that began between two moments, in what strace wrote.
+/// Counts the sync calls in the `trace` file that started in `start..end`, in Unix time.
 pub(crate) fn count(trace: &Path, start: f64, end: f64) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(trace)
         .with_context(|| format!("can't read {}", trace.display()))?;
@@ -44,9 +45,10 @@ pub(crate) fn count(trace: &Path, start: f64, end: f64) -> anyhow::Result<u64> {
         .count() as u64)
 }
 
-/// When the call of a line began; `None` if the line is only of its end, or of something else.
+/// Returns the start time of the sync call on `line`, or `None` if the line does not start one.
 fn call_start(line: &str) -> Option<f64> {
-    // "1234  1790000000.123456 fdatasync(7) = 0", or "... fsync(7 <unfinished ...>" and later "<... fsync resumed>"
+    // A line reads `1234 1790000000.123456 fdatasync(7) = 0`. If calls overlap, strace splits one into `fsync(7
+    // <unfinished ...>` and a later `<... fsync resumed>`.
     let mut fields = line.split_ascii_whitespace();
     let (_pid, time, call) = (fields.next()?, fields.next()?, fields.next()?);
     let sync_calls = ["fsync(", "fdatasync(", "sync_file_range(", "msync("];

@@ -1,4 +1,4 @@
-//! What Trellis means to reach beside each peer, and whether it did.
+//! Trellis's performance targets, and the checks of the results against them. The output calls a target a *bar*.
 
 use super::load_spec::LoadSpec;
 use super::peer::Peer;
@@ -6,7 +6,7 @@ use super::result::PeerResult;
 use crate::plan::Mix;
 use crate::table;
 
-/// The least that Trellis' rate may be of the peer's, under a load.
+/// For a load and a peer, the target for Trellis's rate as a multiple of the peer's.
 const RATE_TARGETS: &[(&str, Peer, f64)] = &[
     ("put:256", Peer::Beanstalkd, 1.0),
     ("put:256", Peer::BeanstalkdF0, 10.0),
@@ -18,12 +18,12 @@ const RATE_TARGETS: &[(&str, Peer, f64)] = &[
     ("put:1:1000", Peer::Beanstalkd, 0.5),
 ];
 
-/// fsyncs of one node per 1,000 puts at 256 connections.
+/// The target for a node's syncs per 1,000 puts, with 256 connections.
 const SYNCS_MAX: f64 = 16.0;
-/// How much longer than the put itself a delivery to a waiting worker may take.
+/// The target for the median latency of a delivery to a waiting worker, as a multiple of that of the put.
 const DELIVERY_RATIO_MAX: f64 = 1.3;
 
-/// What Trellis is to reach beside `peer`.
+/// Returns the target for Trellis's rate as a multiple of `peer`'s, if this load has one.
 pub(crate) fn rate_target(spec: LoadSpec, peer: Peer) -> Option<f64> {
     let name = spec.to_string();
     RATE_TARGETS
@@ -32,7 +32,7 @@ pub(crate) fn rate_target(spec: LoadSpec, peer: Peer) -> Option<f64> {
         .map(|(_, _, target)| *target)
 }
 
-/// One line for each bar that was measured.
+/// Returns a line for each target that was measured, which states whether it was met.
 pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
     let mut lines = Vec::new();
     for result in results {
@@ -48,7 +48,8 @@ pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
             ));
         }
     }
-    // The rest is of Trellis alone: the first time that it was measured under the load, of however many.
+    // The remaining targets concern only Trellis. A load may have run with several peers, so use its first successful
+    // result.
     let find_result = |name: &str| {
         results
             .iter()

@@ -1,4 +1,4 @@
-//! Many jobs: what they take, and how long a restart does.
+//! Experiments with many jobs: memory per job, restart time, and memory after the jobs are deleted.
 
 use std::time::Duration;
 
@@ -11,14 +11,15 @@ use super::cluster::{growth, largest};
 use super::progress::Progress;
 use super::verdict::{Verdict, format_bytes};
 
-/// How long the disk's side may take to come to rest before memory is looked at.
+/// The time allowed for background writes and compactions to finish before memory is measured.
 const SETTLE_TIME: Duration = Duration::from_secs(8);
-/// What the smaller of two bars is set for.
+/// The backlog size that is also measured when `--jobs` is larger.
 pub(super) const MILLION: u64 = 1_000_000;
-/// Bytes of a small job.
+/// The body of every job in these experiments.
 const BODY: &[u8] = &[b'x'; 256];
 
-/// Ready jobs: memory for each, and from start to serving with all of them.
+/// Measures the memory per ready job, and the time that a cluster with that backlog needs to restart after a shutdown
+/// and after a kill.
 pub(super) fn ready_jobs(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let mut verdicts = Vec::new();
     if context.args.jobs > MILLION {
@@ -88,7 +89,7 @@ fn count_ready_jobs(targets: &[String], tube: &TubeName) -> anyhow::Result<u64> 
     Client::open(first)?.stat(Some(tube), "current-jobs-ready")
 }
 
-/// Memory after many jobs came and went.
+/// Puts and deletes jobs in ten rounds, and compares the memory of the largest node before and afterward.
 pub(super) fn deleted_jobs(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let count = context.args.gone;
     let chunk = (count / 10).max(1);

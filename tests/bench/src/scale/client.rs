@@ -1,4 +1,5 @@
-//! A client that waits for its answers, for what must happen around a measurement rather than in it.
+//! A blocking beanstalkd client, which sets up and observes experiments. The load driver generates the loads whose
+//! latency is measured.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,9 +13,9 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::progress::Progress;
 
-/// How long an answer may take: a kick of ten million is one.
+/// The timeout of a read. It is long because a single `kick` may move ten million jobs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Requests that are written before the answers of the portion before them are read.
+/// The number of requests that [`Client::pipeline`] writes at once.
 const CHUNK_REQUESTS: usize = 256;
 
 #[derive(Debug)]
@@ -62,7 +63,8 @@ impl Client {
         self.receive()
     }
 
-    /// Asks for all of it, a portion on its way while the answers of the one before are read.
+    /// Sends all `requests` in chunks, and passes each reply to `on_reply`. It writes a chunk before reading the
+    /// replies to the previous one, so that the server always has work.
     pub(super) fn pipeline(
         &mut self,
         requests: impl IntoIterator<Item = Request>,
@@ -71,7 +73,7 @@ impl Client {
         self.pipeline_with_progress(requests, on_reply, |_| {})
     }
 
-    /// The same; `told` hears how many were answered after each portion.
+    /// Like [`Self::pipeline`], and calls `on_progress` with the number of replies after reading each chunk's replies.
     fn pipeline_with_progress(
         &mut self,
         requests: impl IntoIterator<Item = Request>,
@@ -94,7 +96,8 @@ impl Client {
         }
     }
 
-    /// A figure of `stats`, or with a tube of `stats-tube`; 0 if there is no such tube.
+    /// Returns the value of `key` in `stats`, or in `stats-tube` if `tube` is given. Returns 0 if the tube does not
+    /// exist.
     pub(super) fn stat(&mut self, tube: Option<&TubeName>, key: &str) -> anyhow::Result<u64> {
         let request = tube.map_or(Request::Stats, |tube| Request::StatsTube(tube.clone()));
         match self.round_trip(request)? {
@@ -112,7 +115,7 @@ impl Client {
     }
 }
 
-/// A put into the used tube.
+/// Builds a put with a delay of `delay` seconds.
 pub(super) fn put(delay: u32, body: &Bytes) -> Request {
     Request::Put {
         priority: Priority(1024),
@@ -122,7 +125,8 @@ pub(super) fn put(delay: u32, body: &Bytes) -> Request {
     }
 }
 
-/// Puts `count` jobs into `tube`, over a connection to each target at once. `delay` is asked for each.
+/// Puts `count` jobs into `tube`, divided among one concurrent connection per target. `delay` is called for each job.
+/// Returns the job IDs of each connection.
 pub(super) fn put_many(
     targets: &[String],
     tube: &TubeName,
@@ -149,7 +153,7 @@ pub(super) fn put_many(
     })
 }
 
-/// Deletes what [`put_many`] put.
+/// Deletes the jobs that [`put_many`] returned.
 pub(super) fn delete_many(targets: &[String], jobs: &[Vec<JobId>]) -> anyhow::Result<()> {
     let count = jobs.iter().map(Vec::len).sum::<usize>() as u64;
     let progress = Progress::new(count, "jobs deleted");
@@ -168,7 +172,8 @@ pub(super) fn delete_many(targets: &[String], jobs: &[Vec<JobId>]) -> anyhow::Re
     Ok(())
 }
 
-/// Does something with a client of each target, all at once.
+/// Runs `work` concurrently for all targets, each with its index and a new client. Returns the results in the order of
+/// `targets`.
 pub(super) fn for_each_target<T: Send>(
     targets: &[String],
     work: impl Fn(usize, &mut Client) -> anyhow::Result<T> + Sync,
@@ -190,6 +195,7 @@ pub(super) fn for_each_target<T: Send>(
     })
 }
 
+/// Returns the size of part number `index` when `count` is divided into `parts` nearly equal parts.
 fn share(count: u64, parts: usize, index: usize) -> u64 {
     let (parts, index) = (parts as u64, index as u64);
     count / parts + u64::from(index < count % parts)

@@ -1,4 +1,5 @@
-//! A Trellis cluster, as its machine sees it.
+//! A local Trellis cluster for the scale experiments, with its CPU, memory and disk usage, and the loads that the
+//! experiments share.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,9 +13,10 @@ use crate::plan::{Load, Mix, Plan};
 use crate::servers::{Launcher, Server};
 use crate::{drive, servers};
 
-/// A node's admin port lies so far above that of its clients.
+/// In `trellis local`, a node's admin port is its beanstalkd port plus this offset.
 const ADMIN_PORT_OFFSET: u16 = 2;
 
+/// A `trellis local` cluster that can be stopped and restarted with the same data and ports.
 pub(super) struct Cluster {
     program: PathBuf,
     nodes: u16,
@@ -25,7 +27,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts one. `settings` are keys of its configuration.
+    /// Starts a cluster. `settings` are `key=value` pairs that override the default configuration.
     pub(super) fn start(
         program: &Path,
         nodes: u16,
@@ -47,7 +49,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts it where its data is, on the same ports; how long that took until every node had taken a put.
+    /// Starts the nodes on the cluster's directory and ports. Returns the time until every node had accepted a put.
     pub(super) fn start_nodes(&mut self) -> anyhow::Result<Duration> {
         let start = Instant::now();
         let server = Server::trellis_at(
@@ -61,12 +63,12 @@ impl Cluster {
         Ok(start.elapsed())
     }
 
-    /// Stops it in good order.
+    /// Shuts the cluster down gracefully, and waits for it to exit.
     pub(super) fn stop(&mut self) {
         self.server = None;
     }
 
-    /// Kills every node.
+    /// Kills every node with `SIGKILL`.
     pub(super) fn kill(&mut self) {
         if let Some(server) = &self.server {
             server.kill_nodes();
@@ -85,29 +87,29 @@ impl Cluster {
         self.server.as_ref().map(Server::pids).unwrap_or_default()
     }
 
-    /// Bytes of each node that are in memory.
+    /// Returns the resident memory of each node, in bytes.
     pub(super) fn rss(&self) -> Vec<f64> {
         let read = |pid| rss_bytes(pid).map_or(f64::NAN, |bytes| bytes as f64);
         self.pids().into_iter().map(read).collect()
     }
 
-    /// CPU seconds of each node so far.
+    /// Returns the CPU time that each node has used since it started.
     pub(super) fn cpu_seconds(&self) -> Vec<f64> {
         let read = |pid| cpu_seconds(pid).unwrap_or(f64::NAN);
         self.pids().into_iter().map(read).collect()
     }
 
-    /// Bytes that each node has had written to the disk so far.
+    /// Returns the bytes that each node has written to storage since it started.
     pub(super) fn written_bytes(&self) -> Vec<f64> {
         self.pids().into_iter().map(process_written_bytes).collect()
     }
 
-    /// Bytes that all nodes' files take on the disk.
+    /// Returns the disk space that the files of all nodes occupy.
     pub(super) fn disk_bytes(&self) -> u64 {
         disk_bytes(&self.launcher.dir)
     }
 
-    /// Measures a load over all nodes.
+    /// Runs `load` across all nodes. Any failed operation is an error.
     pub(super) fn run_load(&self, load: &Load) -> anyhow::Result<RunResult> {
         let result = drive::run(&Plan::new(&self.targets(), load, &[])?)?;
         ensure!(
@@ -119,7 +121,8 @@ impl Cluster {
         Ok(result)
     }
 
-    /// Asks for something at the admin port of node `index`; what it answers.
+    /// Sends a POST request to the admin port of node `index`, and returns the last line of the response. A status
+    /// other than 200 is an error.
     pub(super) fn post(&self, index: u16, path: &str) -> anyhow::Result<String> {
         let port = self.base_port + 10 * index + ADMIN_PORT_OFFSET;
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -142,7 +145,7 @@ impl Cluster {
     }
 }
 
-/// A closed loop of small jobs.
+/// Returns a closed-loop load of 256-byte jobs on one tube.
 pub(super) fn closed_loop(mix: Mix, connections: usize, seconds: f64) -> Load {
     Load {
         dialect: drive::Protocol::Beanstalk,
@@ -162,7 +165,8 @@ pub(super) fn closed_loop(mix: Mix, connections: usize, seconds: f64) -> Load {
     }
 }
 
-/// What others do meanwhile: a few hundred puts a second, each sent when it is due.
+/// Returns the load of other clients, whose latency shows the effect of a disruptive event: an open loop of 500 puts
+/// per second.
 pub(super) fn background_load(seconds: f64) -> Load {
     Load {
         depth: 256,
@@ -180,7 +184,7 @@ fn process_written_bytes(pid: u32) -> f64 {
         .unwrap_or(f64::NAN)
 }
 
-/// What a folder's files take; a file that goes meanwhile is not counted.
+/// Returns the disk space that the files under `dir` occupy. A file that is deleted during the scan may be skipped.
 fn disk_bytes(dir: &Path) -> u64 {
     use std::collections::BTreeSet;
     use std::os::unix::fs::MetadataExt;
@@ -194,7 +198,7 @@ fn disk_bytes(dir: &Path) -> u64 {
             if metadata.is_dir() {
                 sum += walk(&entry.path(), visited_inodes);
             } else if visited_inodes.insert(metadata.ino()) {
-                // A snapshot's files are links to those of the state.
+                // Count each inode once, because a snapshot's files are hard links to those of the stored state.
                 sum += metadata.blocks() * 512;
             }
         }
@@ -203,7 +207,9 @@ fn disk_bytes(dir: &Path) -> u64 {
     walk(dir, &mut BTreeSet::new())
 }
 
-/// Waits until something is so.
+/// Polls `check` until it returns `Ok(Ok(()))`, and returns the time that took.
+///
+/// An inner error describes the current state, for the message after `timeout`. An outer error ends the wait at once.
 pub(super) fn wait_until(
     description: &str,
     timeout: Duration,
@@ -223,12 +229,12 @@ pub(super) fn wait_until(
     }
 }
 
-/// The largest of some nodes' figures.
+/// Returns the largest value, ignoring NaN. Returns NaN if there is no other value.
 pub(super) fn largest(values: &[f64]) -> f64 {
     values.iter().copied().fold(f64::NAN, f64::max)
 }
 
-/// What each node's figure grew by.
+/// Returns how much each node's value increased.
 pub(super) fn growth(before: &[f64], after: &[f64]) -> Vec<f64> {
     before
         .iter()
@@ -237,7 +243,7 @@ pub(super) fn growth(before: &[f64], after: &[f64]) -> Vec<f64> {
         .collect()
 }
 
-/// A latency of the whole operation.
+/// Returns the p99 latency of a whole operation.
 pub(super) fn p99_us(result: &RunResult) -> anyhow::Result<f64> {
     let latency = crate::table::main_latency(result).context("nothing was timed")?;
     Ok(latency.p99_us)

@@ -1,4 +1,4 @@
-//! Many tubes, many waiting connections.
+//! Experiments with many watched tubes and with many connections that are blocked in `reserve`.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -15,14 +15,15 @@ use super::verdict::{Verdict, format_bytes};
 use crate::pair::median_by;
 use crate::plan::{Load, Mix};
 
-/// Names on a watch list, below the bound that Trellis has for it.
+/// The length of each worker's watch list. It is below Trellis's default limit of 1,024.
 const TUBES_PER_WORKER: usize = 1_000;
 
-/// Puts into many tubes in turn against puts into one, each after a `use`.
+/// Compares the rate of puts that rotate through many tubes with that of puts into one tube. In both loads a `use`
+/// precedes each put.
 pub(super) fn many_tubes(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let count = context.args.tubes;
     let cluster = context.start_cluster("tubes", &[])?;
-    // Workers watch all of them on every node, as they would.
+    // Workers on every node watch all the tubes, as they would in production.
     let lists: Vec<Vec<TubeName>> = (0..count)
         .collect::<Vec<_>>()
         .chunks(TUBES_PER_WORKER)
@@ -77,11 +78,13 @@ pub(super) fn many_tubes(context: &ExperimentContext) -> anyhow::Result<Vec<Verd
     ])
 }
 
+/// Returns the name that the load driver gives to this tube of `--roam`.
 fn roam_tube(number: usize) -> anyhow::Result<TubeName> {
     Ok(TubeName::parse(format!("roam-{number}").as_bytes())?)
 }
 
-/// Connections that wait in reserve while nothing happens.
+/// Measures the CPU usage, memory and disk writes of an idle cluster in which many connections are blocked in
+/// `reserve`.
 pub(super) fn blocked_reserves(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     const SECONDS: f64 = 10.0;
 

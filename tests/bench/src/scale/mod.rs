@@ -1,4 +1,8 @@
-//! How a Trellis cluster behaves when there is much of something: each figure with its bar, held or not.
+//! `trellis-bench scale`: measures a Trellis cluster with many tubes, connections or jobs, with large bodies, and
+//! during disruptive events.
+//!
+//! Each experiment starts its own clusters and returns [`Verdict`]s: measured values, most of them with a target. The
+//! output calls a target a *bar*.
 
 mod backlog;
 mod client;
@@ -20,49 +24,49 @@ use self::verdict::Verdict;
 use crate::servers::WorkDir;
 use crate::{disk, machine, table};
 
-/// `trellis-bench scale`
+/// The arguments of `trellis-bench scale`.
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArgs {
     /// The `trellis` binary.
     #[arg(long, default_value = "trellis")]
     trellis: PathBuf,
-    /// Only these, with spaces or commas between them; all if it is empty. `list` names them.
+    /// Experiments to run, separated by spaces or commas. The default is all of them, and `list` prints their names.
     #[arg(long, default_value = "")]
     only: String,
-    /// Tubes.
+    /// Number of tubes in the `tubes` experiment.
     #[arg(long, default_value_t = 30_000)]
     tubes: usize,
-    /// Connections that wait.
+    /// Number of blocked connections in the `waiting` experiment.
     #[arg(long, default_value_t = 10_000)]
     waiting: usize,
-    /// Jobs that are ready; if it is more than 1,000,000, both that many and this many.
+    /// Number of jobs in the `ready` experiment. If it is above 1,000,000, that size is measured too.
     #[arg(long, default_value_t = 1_000_000)]
     jobs: u64,
-    /// Jobs that fall due and are kicked.
+    /// Number of jobs that become due, and that are kicked, in the `storms` experiment.
     #[arg(long, default_value_t = 1_000_000)]
     storm: u64,
-    /// Jobs that are put and deleted; the bar is set for 5,000,000.
+    /// Number of jobs that the `gone` experiment puts and deletes. Its target assumes 5,000,000.
     #[arg(long, default_value_t = 5_000_000)]
     gone: u64,
-    /// Minutes of short jobs beside one that stays; the bar is set for 10.
+    /// Duration of the `churn` experiment in minutes. Its target assumes 10.
     #[arg(long, default_value_t = 2.0)]
     minutes: f64,
-    /// Where the servers write. It should be on the disk that you mean to use, not in memory.
+    /// Directory for the servers' data. It should be on the disk that you want to measure, not in memory.
     #[arg(long, default_value = "data/bench")]
     data_dir: PathBuf,
-    /// Nodes of the cluster.
+    /// Number of nodes in the cluster.
     #[arg(long, default_value_t = 3)]
     nodes: u16,
-    /// Write the figures as JSON into this file.
+    /// Write the results to this file as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
 }
 
 type Experiment = fn(&ExperimentContext) -> anyhow::Result<Vec<Verdict>>;
-/// What it takes on two cores with nothing else to do, roughly.
+/// Estimates the seconds that an experiment takes on two otherwise idle cores.
 type DurationEstimate = fn(&ScaleArgs) -> f64;
 
-/// By name, in the order in which they are made: each with a cluster of its own.
+/// The experiments in the order in which they run, each with its name for `--only`.
 const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
     ("tubes", connections::many_tubes, |args| {
         30.0 + args.tubes as f64 / 2e3
@@ -86,25 +90,26 @@ const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
     }),
     ("transfer", storms::leadership_transfer, |_| 45.0),
 ];
-/// Bytes of disk that a job takes on all nodes together while there are many: log, state, and a snapshot that keeps what
-/// compaction has replaced.
+/// An estimate of a job's disk usage on all nodes together, in a large backlog. It covers the log, the stored state,
+/// and a snapshot that retains files which compaction has replaced.
 const DISK_BYTES_PER_JOB: f64 = 1_600.0;
 
-/// What an experiment stands on.
+/// The arguments and the working directory that an experiment uses.
 struct ExperimentContext<'a> {
     args: &'a ScaleArgs,
     work_dir: &'a WorkDir,
 }
 
 impl ExperimentContext<'_> {
-    /// A new cluster, its settings at their defaults but for those named.
+    /// Starts a new cluster. `settings` are `key=value` pairs that override the defaults.
     fn start_cluster(&self, name: &str, settings: &[&str]) -> anyhow::Result<Cluster> {
         let launcher = self.work_dir.launcher(name)?;
         Cluster::start(&self.args.trellis, self.args.nodes, launcher, settings)
     }
 }
 
-/// Makes the experiments and prints what they found. False if one could not be made; a bar that is not held is told.
+/// Runs the selected experiments and prints their results. Returns false if an experiment could not be completed. A
+/// missed target is only printed.
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
     let requested: Vec<&str> = args
         .only
@@ -175,7 +180,8 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
     Ok(all_measured)
 }
 
-/// Ten thousand sockets are more than a shell allows by default; the servers inherit it.
+/// Raises the soft limit on open files to the hard limit, because the usual default is too low for 10,000 sockets. The
+/// servers inherit the limit.
 fn raise_open_files_limit() -> anyhow::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(

@@ -1,13 +1,12 @@
-//! What a long step has done so far, said now and then.
+//! Prints the progress of a long step at intervals.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How often something is said.
 const PRINT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Counts towards a number, from several threads.
+/// A progress counter that several threads can share.
 pub(super) struct Progress {
     label: &'static str,
     total: u64,
@@ -28,7 +27,7 @@ impl Progress {
         }
     }
 
-    /// So many more are done.
+    /// Adds `count` completed items, and prints the progress if [`PRINT_INTERVAL`] has passed since the last time.
     pub(super) fn add(&self, count: u64) {
         let done = self.done.fetch_add(count, Ordering::Relaxed) + count;
         let Ok(mut last_printed) = self.last_printed.try_lock() else {

@@ -1,4 +1,8 @@
-//! What others feel while something large happens.
+//! Experiments that measure the latency of other clients during a disruptive event.
+//!
+//! A *storm* is an event that involves many jobs at once: their delays expire, they are kicked, or every node takes a
+//! snapshot. The p99 latency of a background load during each storm is compared with a baseline from just before it. A
+//! further experiment measures the slowest put during a leadership transfer.
 
 use std::time::{Duration, Instant};
 
@@ -14,17 +18,20 @@ use super::verdict::Verdict;
 use crate::measurement::RunResult;
 use crate::table;
 
-/// Seconds of calm, and of a storm; it breaks this long after the beginning.
+/// The measured period of the background load, both for the baseline and during a storm.
 const LOAD_SECONDS: f64 = 10.0;
+/// The time from the start of the background load to the start of a storm.
 const STORM_DELAY: Duration = Duration::from_secs(2);
-/// After many puts the disk's side comes to rest before a calm is measured: else it is none, and flatters the storm.
+/// The time allowed for background disk work to finish before a baseline is measured. Otherwise the baseline would be
+/// slow too, and the ratio would look too good.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
-/// The whole of it may take so long.
+/// The longest wait for all delayed jobs to become ready.
 const STORM_TIMEOUT: Duration = Duration::from_secs(120);
-/// Seconds for which a job of the kick is delayed: longer than the benchmark takes.
+/// The delay of the jobs that will be kicked. It is longer than the benchmark takes.
 const LONG_DELAY_SECONDS: u32 = 36_000;
 
-/// Many jobs falling due at once, kicked at once, and a snapshot of them all.
+/// Runs three storms: many delays expire at once, many jobs are kicked, and every node takes a snapshot of all those
+/// jobs.
 pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let count = context.args.storm;
     let cluster = context.start_cluster("storms", &[])?;
@@ -33,7 +40,8 @@ pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>
     let body = Bytes::from_static(&[b'x'; 64]);
     let mut verdicts = Vec::new();
 
-    // All fall due within the second that begins at `due`: as far ahead as putting them may take.
+    // Each put's delay is chosen so that all jobs become ready within about a second after `due`. The lead time allows
+    // for putting the jobs and measuring the baseline.
     let tube = TubeName::parse(b"due")?;
     let lead_seconds = 26 + count / 15_000;
     let start = Instant::now();
@@ -96,7 +104,7 @@ pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>
     let baseline = cluster.run_load(&background_load(LOAD_SECONDS))?;
     let (during, elapsed) = measure_during(&cluster, STORM_DELAY, || {
         let start = Instant::now();
-        // All at once, each asked until it is written.
+        // Request snapshots from all nodes at once. Each request returns when its snapshot is written.
         std::thread::scope(|scope| {
             let request_snapshot = |node| cluster.post(node, "/v1/snapshot?wait=true");
             let pending: Vec<_> = (0..cluster.nodes())
@@ -123,7 +131,8 @@ pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>
     Ok(verdicts)
 }
 
-/// What others see while `storm` happens, `after` the beginning, and how long it took.
+/// Runs the background load, and starts `storm` after `delay`. Returns the load's result and the duration that `storm`
+/// reports.
 fn measure_during(
     cluster: &Cluster,
     delay: Duration,
@@ -164,7 +173,7 @@ fn latency_verdict(
     ))
 }
 
-/// Leadership handed over under load, three times.
+/// Transfers leadership three times under the background load, and reports the median latency of the slowest put.
 pub(super) fn leadership_transfer(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let cluster = context.start_cluster("transfer", &[])?;
     let mut gaps = Vec::new();

@@ -1,4 +1,4 @@
-//! Large bodies, and small jobs for minutes.
+//! Experiments with large bodies, and with sustained traffic of small jobs.
 
 use std::time::{Duration, Instant};
 
@@ -14,11 +14,11 @@ use super::verdict::{Verdict, format_bytes};
 use crate::plan::{Load, Mix};
 use crate::table;
 
-/// The largest body that the settings allow by default, and a very large one.
+/// The largest body that the default settings allow.
 const LARGE_BODY_BYTES: usize = 65_535;
 const VERY_LARGE_BODY_BYTES: usize = 16 << 20;
 
-/// Put, reserve and delete of large jobs.
+/// Measures cycles of put, reserve and delete with large bodies.
 pub(super) fn large_bodies(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let mut verdicts = Vec::new();
     for (size, connections, settings) in [
@@ -52,7 +52,8 @@ pub(super) fn large_bodies(context: &ExperimentContext) -> anyhow::Result<Vec<Ve
     Ok(verdicts)
 }
 
-/// Short jobs beside one that stays: the disk must not grow.
+/// Runs cycles for several minutes while one old job stays in the cluster. Checks that disk usage stops growing, and
+/// measures the write amplification.
 pub(super) fn churn(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     const SLICE_SECONDS: f64 = 9.0;
 
@@ -76,7 +77,7 @@ pub(super) fn churn(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>>
     while start.elapsed() < Duration::from_secs_f64(60.0 * minutes) {
         let load = closed_loop(Mix::Cycle, 64, SLICE_SECONDS);
         let result = cluster.run_load(&load)?;
-        // What was done while nothing counted was written as well.
+        // The warm-up also wrote to the disk, so extrapolate the rate to include it.
         operations += result.per_second * (load.seconds + load.warm_up);
         rates.push(result.per_second);
         sizes.push(cluster.disk_bytes() as f64);

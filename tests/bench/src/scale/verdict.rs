@@ -1,18 +1,21 @@
+//! The result of a scale experiment, as a row of the report.
+
 use serde::Serialize;
 
-/// One figure, and what it was to be.
+/// A measured value and, optionally, its target.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Verdict {
+    /// A description of what was measured.
     pub(crate) what: String,
+    /// The measured value, formatted with its unit.
     pub(crate) figure: String,
-    /// In words; empty if none is set.
+    /// The target as text, or empty if there is none.
     pub(crate) bar: String,
-    /// `None` if no bar is set.
+    /// Whether the target was met, or `None` if there is no target.
     pub(crate) holds: Option<bool>,
 }
 
 impl Verdict {
-    /// A figure without a bar.
     pub(crate) fn without_target(what: impl Into<String>, figure: impl Into<String>) -> Self {
         Self {
             what: what.into(),
@@ -22,7 +25,7 @@ impl Verdict {
         }
     }
 
-    /// A figure with one.
+    /// Creates a verdict for a value that has a target. `holds` says whether it was met.
     pub(crate) fn new(
         what: impl Into<String>,
         figure: impl Into<String>,
@@ -52,7 +55,7 @@ impl Verdict {
     }
 }
 
-/// Bytes, in a unit in which they are easily read.
+/// Formats a size in B, KiB or MiB, depending on its magnitude.
 pub(crate) fn format_bytes(count: f64) -> String {
     if count.abs() < 10_240.0 {
         format!("{count:.0} B")

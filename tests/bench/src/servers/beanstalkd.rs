@@ -1,10 +1,13 @@
+//! Starts beanstalkd.
+
 use std::path::Path;
 
 use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
 impl Server {
-    /// Starts beanstalkd with `args` behind its address; with `-b` among them its log is in the launch's folder.
+    /// Starts beanstalkd on a free port, with the additional `args`. If they include `-b`, a binlog directory is
+    /// inserted after it.
     pub(crate) fn beanstalkd(
         program: &Path,
         args: &[&str],

@@ -1,4 +1,4 @@
-//! ElasticMQ, an in-memory server for the SQS protocol.
+//! Starts ElasticMQ, an in-memory server for the SQS protocol.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
 impl Server {
-    /// Starts ElasticMQ on loopback, without storage or logging. `jars` is the directory of its class path.
+    /// Starts ElasticMQ on loopback, without persistence or logging. `jars` is the directory of its jar files.
     pub(crate) fn elasticmq(jars: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
         let mut server = Self::new("elasticmq", launcher, Protocol::Sqs, &[port])?;
@@ -16,12 +16,12 @@ impl Server {
             r#"<configuration><root level="OFF"/></configuration>"#,
         )?;
         let mut command = launcher.command("java");
-        // The collector with the highest throughput, and a heap that need not grow during a measurement.
+        // Use the garbage collector with the highest throughput, and a heap that need not grow during a measurement.
         command.args(["-XX:+UseParallelGC", "-Xms1g"]);
         command.args([
             &format!("-Dlogback.configurationFile={}", logging.display()),
             "-Dpekko.loglevel=OFF",
-            // Older versions have a statistics port.
+            // Older versions would also open a port for statistics.
             "-Drest-stats.enabled=false",
             "-Drest-sqs.bind-hostname=127.0.0.1",
             &format!("-Drest-sqs.bind-port={port}"),

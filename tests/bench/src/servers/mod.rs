@@ -1,4 +1,8 @@
-//! Servers that are started for a comparison, and stopped again whatever happens.
+//! Starts the servers that a benchmark measures, and stops them again.
+//!
+//! A [`WorkDir`] contains the data of all servers and provides a [`Launcher`] for each. A constructor of [`Server`]
+//! starts the processes and waits until they serve. Dropping the `Server` stops them. If the benchmark is interrupted
+//! or killed, the `WorkDir` cleans up instead.
 
 mod beanstalkd;
 mod elasticmq;
@@ -24,41 +28,44 @@ use crate::drive::{self, Protocol};
 pub(crate) use nats::SyncPolicy as NatsSync;
 pub(crate) use work_dir::WorkDir;
 
-/// Candidates for the first port. They are below the range that tests reserve ports in.
+/// The candidates for a server's first port. They are below the range in which tests reserve ports.
 const PORTS: std::ops::Range<u16> = 12_300..19_900;
-/// How long a server may take until it serves.
+/// How long a server may take to start serving.
 const START_TIMEOUT: Duration = Duration::from_secs(240);
-/// How long it may take to stop before it is killed.
+/// How long a server may take to exit after `SIGTERM`, before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long one try at finding out whether it serves may take.
+/// The timeout within one attempt to check whether a server is serving.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where a server's things go.
+/// The paths for one server, and the builder of its commands.
 #[derive(Clone, Debug)]
 pub(crate) struct Launcher {
-    /// Its data and its settings; empty before.
+    /// The directory for the server's data and configuration files. It is empty when the launcher is created.
     pub(crate) dir: PathBuf,
-    /// What it says; made anew.
+    /// The file for the server's standard output and error. It is truncated whenever the server starts.
     pub(crate) log: PathBuf,
-    /// Where its system calls that make data durable are written down, one a line, with the moment; slows it.
+    /// If set, the server runs under `strace`, which writes its sync calls with timestamps to this file. This slows the
+    /// server down.
     pub(crate) trace: Option<PathBuf>,
-    /// The [`Site`] on whose ground this is.
+    /// The path of the [`WorkDir`] that contains `dir`.
     work_dir: PathBuf,
 }
 
 impl Launcher {
-    /// The same, with the calls that make data durable written down.
+    /// Enables tracing of the server's sync calls.
     pub(crate) fn traced(mut self) -> Self {
         self.trace = Some(self.dir.join("trace"));
         self
     }
 
-    /// `program`, so that it ends with us even if we are killed, and traced if that is wanted.
+    /// Returns a command that runs `program`, under `strace` if tracing is enabled. The process receives `SIGTERM` when
+    /// the benchmark exits, even if the benchmark is killed.
     fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
         if let Some(trace) = &self.trace {
-            // -D: the server is our child and strace its; --seccomp-bpf: only these calls are stopped at.
+            // With `-D`, the server remains the benchmark's direct child. With `--seccomp-bpf`, strace stops it only at
+            // the traced calls.
             command.args(["strace", "-D", "-f", "--seccomp-bpf", "-qq", "-ttt"]);
             command.args(["-e", "trace=fsync,fdatasync,sync_file_range,msync"]);
             command.args(["-e", "signal=none", "-o"]).arg(trace);
@@ -67,7 +74,7 @@ impl Launcher {
         command
     }
 
-    /// A folder of its own in the server's.
+    /// Creates a subdirectory of the server's directory, and returns its path.
     fn create_subdir(&self, name: &str) -> anyhow::Result<PathBuf> {
         let path = self.dir.join(name);
         std::fs::create_dir_all(&path)
@@ -76,24 +83,26 @@ impl Launcher {
     }
 }
 
-/// A server, or a cluster of them, that runs until this is dropped.
+/// A running server or cluster. Dropping it stops its processes.
 #[derive(Debug)]
 pub(crate) struct Server {
     children: Vec<Child>,
-    /// How many of the first children only serve the others.
+    /// The number of leading `children` that only support the others, such as Erlang's `epmd`. [`Self::pids`] omits
+    /// them.
     support_processes: usize,
-    /// Where clients connect.
+    /// The addresses to which clients connect.
     pub(crate) targets: Vec<String>,
     protocol: Protocol,
     name: String,
     log: PathBuf,
     work_dir: PathBuf,
-    /// Folders in which a node leaves its process id, if the nodes are not our own children.
+    /// The directories that contain the nodes' `pid` files. This is used for `trellis local`, whose nodes are not
+    /// direct children of the benchmark.
     node_dirs: Vec<PathBuf>,
 }
 
 impl Server {
-    /// One that has no process yet.
+    /// Creates a server without processes, and truncates its log file.
     fn new(
         name: &str,
         launcher: &Launcher,
@@ -120,7 +129,8 @@ impl Server {
     fn spawn(&mut self, mut command: Command) -> anyhow::Result<()> {
         let log = File::options().append(true).open(&self.log)?;
         for (variable, _) in std::env::vars_os() {
-            // A node takes them for settings; here they are those of whoever measures.
+            // A node would read `TRELLIS_*` variables as settings. The user's environment must not change the measured
+            // configuration.
             if variable.to_string_lossy().starts_with("TRELLIS_") {
                 command.env_remove(variable);
             }
@@ -138,7 +148,7 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until each of the first `count` targets takes a job.
+    /// Waits until each of the first `count` targets accepts a put.
     fn wait_until_serving(&mut self, count: usize) -> anyhow::Result<()> {
         let protocol = self.protocol;
         self.wait_until(count, |address| {
@@ -146,7 +156,8 @@ impl Server {
         })
     }
 
-    /// Waits until `check` succeeds for each of the first `count` targets.
+    /// Waits until `check` succeeds for each of the first `count` targets. Fails if a child process exits first, or
+    /// after [`START_TIMEOUT`].
     fn wait_until(
         &mut self,
         count: usize,
@@ -177,13 +188,13 @@ impl Server {
         Ok(())
     }
 
-    /// All that it needs is running: waits until it serves everywhere.
+    /// Waits until every target accepts a put. The caller must have spawned all processes.
     fn wait_until_ready(mut self) -> anyhow::Result<Self> {
         self.wait_until_serving(self.targets.len())?;
         Ok(self)
     }
 
-    /// Kills the processes that serve, without a word.
+    /// Sends `SIGKILL` to the processes in [`Self::pids`].
     pub(crate) fn kill_nodes(&self) {
         for pid in self.pids() {
             if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
@@ -192,7 +203,7 @@ impl Server {
         }
     }
 
-    /// The processes that serve.
+    /// Returns the IDs of the processes that serve clients.
     pub(crate) fn pids(&self) -> Vec<u32> {
         if self.node_dirs.is_empty() {
             let serving = self.children.iter().skip(self.support_processes);
@@ -212,7 +223,7 @@ impl Drop for Server {
             .iter()
             .filter_map(|dir| read_pid(dir))
             .collect();
-        // Attendants last: the others take leave of them.
+        // Signal the support processes last, because the others contact them while shutting down.
         for child in self.children.iter().rev() {
             let _ = kill_process(Pid::from_child(child), Signal::TERM);
         }
@@ -224,7 +235,7 @@ impl Drop for Server {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        // It did not stop as asked: nothing of it may stay behind.
+        // The server did not stop in time, so kill its nodes and the child processes.
         for pid in nodes {
             if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
                 let _ = kill_process(pid, Signal::KILL);
@@ -245,11 +256,11 @@ fn read_pid(dir: &Path) -> Option<u32> {
         .ok()
 }
 
-/// The first of `count` ports in a row that nobody listens on.
+/// Returns the first of `count` consecutive ports that are free now. It does not reserve them.
 pub(crate) fn free_ports(count: u16) -> anyhow::Result<u16> {
     PORTS
         .step_by(usize::from(count.max(10)))
-        // Benchmarks that run at the same time start at different places.
+        // The offset depends on the process ID, so that concurrent benchmarks are unlikely to choose the same ports.
         .skip(std::process::id() as usize % 97)
         .find(|base| {
             (*base..base + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
@@ -257,7 +268,7 @@ pub(crate) fn free_ports(count: u16) -> anyhow::Result<u16> {
         .context("no free ports")
 }
 
-/// What a program says of its version: the first line that it prints when asked.
+/// Runs `program` with `flag`, and returns the first line of its standard output.
 pub(crate) fn program_version(program: &Path, flag: &str) -> Option<String> {
     let output = Command::new(program)
         .arg(flag)

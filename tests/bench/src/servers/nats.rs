@@ -1,22 +1,23 @@
+//! Starts a NATS cluster with JetStream.
+
 use std::path::Path;
 
 use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
-/// Servers of the cluster.
 const SERVERS: u16 = 3;
 
 /// When JetStream syncs its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SyncPolicy {
-    /// Before it acknowledges.
+    /// It syncs before it acknowledges a write.
     Always,
-    /// As it does unless it is told otherwise: every two minutes.
+    /// It syncs at its default interval of two minutes.
     Default,
 }
 
 impl Server {
-    /// Starts three NATS servers with JetStream.
+    /// Starts a cluster of three NATS servers. Each uses one port for clients and the next for the other servers.
     pub(crate) fn nats(
         program: &Path,
         sync: SyncPolicy,

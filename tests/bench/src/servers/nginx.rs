@@ -1,4 +1,4 @@
-//! nginx as a webhook receiver.
+//! Starts nginx as a webhook receiver.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -7,7 +7,7 @@ use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
 impl Server {
-    /// Starts nginx in one process, which responds to every request with 204.
+    /// Starts nginx as a single process that responds to every request with 204.
     pub(crate) fn nginx(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
         let mut server = Self::new("nginx", launcher, Protocol::Http, &[port])?;

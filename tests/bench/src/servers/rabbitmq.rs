@@ -1,3 +1,5 @@
+//! Starts a RabbitMQ cluster.
+
 use std::path::Path;
 
 use anyhow::ensure;
@@ -5,12 +7,13 @@ use anyhow::ensure;
 use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
-/// Nodes of the cluster.
 const NODES: u16 = 3;
 
 impl Server {
-    /// Starts three RabbitMQ nodes, with a port mapper of their own. `program` is `rabbitmq-server` as the release has it,
-    /// not the wrapper of a distribution, which insists on a user and on folders of its own.
+    /// Starts three RabbitMQ nodes with their own `epmd`, Erlang's port mapper.
+    ///
+    /// `program` must be the upstream `rabbitmq-server` script. A distribution's wrapper requires its own user and
+    /// directories.
     pub(crate) fn rabbitmq(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let base = free_ports(2 * NODES + 1)?;
         let epmd_port = (base + 2 * NODES).to_string();
@@ -60,14 +63,15 @@ impl Server {
                 .env("RABBITMQ_CONFIG_FILE", &file)
                 .env("RABBITMQ_CONF_ENV_FILE", &empty_file)
                 .env("RABBITMQ_ENABLED_PLUGINS_FILE", &plugins)
-                // Input is "allowed" so that the script becomes the server rather than its parent; none comes.
+                // With this variable the script replaces itself with the server instead of forking, so the child's
+                // process ID is the server's. `-noinput` disables the input again.
                 .env("RABBITMQ_ALLOW_INPUT", "true")
                 .env(
                     "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
                     "-noinput -kernel inet_dist_use_interface {127,0,0,1}",
                 );
             server.spawn(command)?;
-            // One after the other: the first makes the cluster, the others find it.
+            // Start the nodes one at a time, so that the first creates the cluster and the others join it.
             server.wait_until_serving(index + 1)?;
         }
         ensure!(server.pids().len() == usize::from(NODES), "a node is gone");
@@ -75,7 +79,7 @@ impl Server {
     }
 }
 
-/// Erlang refuses a cookie that others may read.
+/// Makes a file accessible only to its owner. Erlang rejects a cookie file that others can read.
 fn restrict_to_owner(path: &Path) -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
 

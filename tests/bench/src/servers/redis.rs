@@ -1,10 +1,12 @@
+//! Starts Redis.
+
 use std::path::Path;
 
 use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
 impl Server {
-    /// Starts Redis with its log synced before each answer, and no snapshots beside it.
+    /// Starts Redis with an append-only file that is synced before each reply, and without RDB snapshots.
     pub(crate) fn redis(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
         let mut server = Self::new("redis-server", launcher, Protocol::Redis, &[port])?;

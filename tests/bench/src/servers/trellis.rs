@@ -1,16 +1,18 @@
+//! Starts a Trellis cluster with `trellis local`.
+
 use std::path::Path;
 
 use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
 impl Server {
-    /// Starts a Trellis cluster of `nodes`, all settings at their defaults.
+    /// Starts a cluster of `nodes` nodes on free ports, with default settings.
     pub(crate) fn trellis(program: &Path, nodes: u16, launcher: &Launcher) -> anyhow::Result<Self> {
         Self::trellis_at(program, nodes, free_ports(nodes * 10)?, &[], launcher)
     }
 
-    /// Starts one whose first node has its port at `base`, with some settings, `key=value`. Started again with the same
-    /// launch it finds its data.
+    /// Starts a cluster whose first node listens on `base_port`. `settings` are `key=value` pairs. A cluster that is
+    /// started again with the same launcher keeps its data.
     pub(crate) fn trellis_at(
         program: &Path,
         nodes: u16,

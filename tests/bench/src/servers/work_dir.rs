@@ -1,3 +1,12 @@
+//! A temporary directory for servers, which is cleaned up together with their processes however the benchmark ends.
+//!
+//! `Drop` does not run after a signal, so the cleanup is done by a separate shell process, the *cleaner*. It blocks on
+//! a pipe from the benchmark. The pipe closes when the [`WorkDir`] is dropped, when the benchmark handles a signal, or
+//! when the benchmark is killed. The cleaner then kills every process whose environment contains [`MARKER_VARIABLE`]
+//! with this directory's path, and deletes the directory.
+//!
+//! The benchmark waits for the cleaner, unless it is killed. Lock order: [`SPAWN_LOCK`], then the cleaner's mutex.
+
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -8,11 +17,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::Launcher;
 
-/// The variable by which a server's processes are known for those of a site. `TRELLIS_*` would be a node's setting.
+/// The environment variable that marks a process as belonging to a [`WorkDir`], whose path is its value. It avoids the
+/// prefix `TRELLIS_`, which a node would read as a setting.
 pub(super) const MARKER_VARIABLE: &str = "BENCH_SITE";
 
-/// Waits for the end of its input, which comes when the benchmark ends in whatever way; then ends all that bear the mark
-/// and removes the folder. Both until nothing is left: a server may be about to start another, or to write.
+/// The cleaner's script. Its arguments are the marker variable's name and the directory.
+///
+/// After its input ends, it kills the marked processes and deletes the directory. It repeats both, up to 200 times,
+/// until nothing is left, because a server may have been about to start a process or create a file.
 const CLEANUP_SCRIPT: &str = r#"
 trap '' HUP INT TERM
 cat >/dev/null
@@ -27,7 +39,8 @@ echo "trellis-bench: can't clear $2" >&2
 exit 1
 "#;
 
-/// Held while a process is started, and for good by an interruption: it must not overtake the sweeping.
+/// Held while a server process is spawned. The signal handler takes it and never releases it, so that no process starts
+/// after the cleanup.
 static SPAWN_LOCK: Mutex<()> = Mutex::new(());
 
 pub(super) fn lock_spawning() -> MutexGuard<'static, ()> {
@@ -36,18 +49,21 @@ pub(super) fn lock_spawning() -> MutexGuard<'static, ()> {
         .unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
-/// A folder in which servers run. When the run ends, in good order, by Ctrl-C or because this process was killed, then
-/// the folder is gone and so is every process that was started for it.
+/// A temporary directory in which servers run. When the benchmark ends, even by a signal, the directory is deleted and
+/// its servers are killed.
 #[derive(Debug)]
 pub(crate) struct WorkDir {
     path: PathBuf,
+    /// The parent directory, where the servers' output is kept after the cleanup.
     logs_dir: PathBuf,
     cleaner: Arc<Mutex<Child>>,
 }
 
 impl WorkDir {
-    /// Makes one in `data_dir`, which is made too and stays. What servers say stays there as well, for whoever looks why
-    /// one did not start.
+    /// Creates a working directory in `data_dir`, and starts its cleaner.
+    ///
+    /// `data_dir` is created if necessary and is not deleted. The servers' output stays there, to help diagnose a
+    /// failed start.
     pub(crate) fn new(data_dir: &Path) -> anyhow::Result<Self> {
         use std::os::unix::process::CommandExt;
 
@@ -60,7 +76,7 @@ impl WorkDir {
             .arg(&path)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
-            // A terminal's Ctrl-C is not for it.
+            // Use a separate process group, so that Ctrl-C in the terminal does not reach the cleaner.
             .process_group(0)
             .spawn()
             .context("can't start sh")?;
@@ -73,7 +89,8 @@ impl WorkDir {
         })
     }
 
-    /// An empty folder for a server, named `name`: what an earlier one of this name left is removed.
+    /// Returns a launcher with an empty directory called `name`. It deletes the data of any earlier server of that
+    /// name.
     pub(crate) fn launcher(&self, name: &str) -> anyhow::Result<Launcher> {
         let dir = self.path.join(name);
         remove(&dir)?;
@@ -86,7 +103,7 @@ impl WorkDir {
         })
     }
 
-    /// Removes what servers that are stopped have left.
+    /// Deletes the data of all servers. The caller must have stopped them.
     pub(crate) fn clear(&self) -> anyhow::Result<()> {
         for entry in std::fs::read_dir(&self.path)? {
             remove(&entry?.path())?;
@@ -110,16 +127,16 @@ impl Drop for WorkDir {
     }
 }
 
-/// Has everything swept away, and waits until it is.
+/// Triggers the cleanup and waits until it has finished.
 fn clean_up(cleaner: &Mutex<Child>) {
     let mut cleaner = cleaner
         .lock()
         .unwrap_or_else(|poisoned| poisoned.into_inner());
-    // This closes its input first.
+    // `wait` first closes the child's standard input, which triggers the cleanup.
     let _ = cleaner.wait();
 }
 
-/// From now on an interruption sweeps and ends this process.
+/// Starts a thread that waits for `SIGINT`, `SIGTERM` or `SIGHUP`, then cleans up and exits the process with code 130.
 fn clean_up_on_signal(cleaner: Arc<Mutex<Child>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,4 +1,4 @@
-//! I12: the cluster's time never runs back, nor ahead of real time.
+//! Checks I12: cluster time never runs backward or ahead of real time.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,13 @@ use crate::{
     partition::Partition,
 };
 
-/// A failover over a slow network leaves cluster time behind by the delay of its messages. After all nodes were down, it
-/// catches up with the wall clocks in one step (design 4.4). This is far less than any injected clock error.
+/// The most by which cluster time may jump ahead after all nodes of a group were down.
+///
+/// A failover over a slow network makes cluster time lag by the delay of its messages. A cold start recovers that lag
+/// from the wall clocks in one step (design 4.4). This bound is far below any injected clock error.
 const COLD_START_STEP_MAX: Nanos = 2 * SECOND;
 
-/// Samples of the nodes, ages of jobs, and waits that end.
+/// Checks cluster time as seen in status samples, in the ages of jobs and in reserve timeouts.
 pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Vec<Finding> {
     let groups = run.groups.all().iter();
     let sample_findings: Vec<_> = groups
@@ -30,7 +32,7 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
         .collect()
 }
 
-/// More applied, and yet an earlier time.
+/// Checks that the group's cluster time does not decrease as the applied index increases.
 fn check_samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<Finding> {
     let mut samples: Vec<_> = run
         .samples
@@ -41,7 +43,7 @@ fn check_samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<F
     let label = "samples of the cluster's time".to_owned();
     *coverage.conditions.entry(label).or_default() += samples.len() as u64;
     samples.sort_by_key(|(applied, now, _)| (*applied, *now));
-    // A node reads index and time one after the other, while it goes on applying.
+    // Allow some tolerance, because a node reads its index and its time separately while it continues to apply entries.
     let tolerance_ms = run.header.bounds.late_ms;
     let mut previous = None;
     for (applied, now, sample) in samples {
@@ -78,7 +80,7 @@ fn format_sample(run: &Run, sample: &crate::run::Sample) -> String {
     )
 }
 
-/// Whether all nodes of the group were down at some time between `from` and `to`.
+/// Whether the last running node of the group was killed between `from` and `to`.
 fn was_down(run: &Run, group: GroupId, from: Nanos, to: Nanos) -> bool {
     let mut running = BTreeSet::new();
     let events = run.node_events.iter();
@@ -96,7 +98,7 @@ fn was_down(run: &Run, group: GroupId, from: Nanos, to: Nanos) -> bool {
         })
 }
 
-/// A job is as old as the time since its put.
+/// Checks that the age in each `stats-job` reply matches the real time since the job's put.
 fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Option<Finding> {
     let early = run.header.bounds.early_ms.saturating_mul(MILLI);
     let late = run.header.bounds.late_ms.saturating_mul(MILLI);
@@ -109,7 +111,7 @@ fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Opti
                 continue;
             };
             ages_checked += 1;
-            // Whole seconds, cut off.
+            // The reported age is rounded down to whole seconds.
             let age_min = stats.age.saturating_mul(SECOND);
             let age_max = stats.age.saturating_add(1).saturating_mul(SECOND);
             let elapsed_max = op
@@ -121,7 +123,7 @@ fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Opti
             } else {
                 op.invoked_at
             };
-            // A second comes no sooner than the log moves.
+            // The age does not advance while the log is stalled.
             let group = JobId(job.params.id).group();
             let stalls = run.stalls_of(&[group]);
             let next_second_due = stalls.postpone(put_at.saturating_add(age_max));
@@ -157,7 +159,7 @@ fn seconds(time: Nanos) -> f64 {
     time as f64 / SECOND as f64
 }
 
-/// A wait does not time out before its time.
+/// Checks that no reserve times out early, and that one without a timeout does not time out at all.
 fn check_reserve_timeouts(run: &Run) -> Option<Finding> {
     let early = run.header.bounds.early_ms.saturating_mul(MILLI);
     run.ops.iter().enumerate().find_map(|(index, op)| {

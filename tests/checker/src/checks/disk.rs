@@ -1,4 +1,4 @@
-//! I19: a node that cannot write its disk stops answering.
+//! Checks I19: a node that cannot write to its disk stops acknowledging writes.
 
 use std::collections::HashMap;
 
@@ -7,12 +7,11 @@ use crate::{
     history::{MILLI, Nanos, NodeEvent},
 };
 
-/// How long after its disk has failed a node may answer what it had synced before, in
-/// milliseconds.
+/// How long after a disk failure a node may still acknowledge writes, which it may have synced before the failure.
 const GRACE_PERIOD_MS: u64 = 1_000;
 
-/// Nothing that went through the log is acknowledged by a node from a moment after its disk failed
-/// until it was started again.
+/// Reports the first write that a node received more than [`GRACE_PERIOD_MS`] after its disk failed, and acknowledged
+/// before it was killed or restarted.
 pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     let mut disk_failures: HashMap<&str, Vec<(Nanos, Nanos)>> = HashMap::new();
     for (time, node, event) in &run.node_events {

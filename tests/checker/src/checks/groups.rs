@@ -1,5 +1,5 @@
-//! What several groups that share their tubes promise together: G4, G5, G7 and G9. Their jobs, holds, orders and
-//! counters are looked at as those of one group are.
+//! Checks the invariants of a sharded cluster: G4, G5, G7 and G9. The other checks apply to it as they do to a single
+//! group.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,11 +11,13 @@ use crate::{
     partition::{JobHistory, Partition},
 };
 
-/// How long a job may lie ready beside one who waits for it in several groups, while nothing is broken that he
-/// needs. Notified he takes it at once; if that is lost, only when he looks again after five seconds.
+/// How long a job may stay ready while a reserve across groups waits for it and the groups involved are healthy.
+///
+/// The router normally gets a notification and takes the job at once. If that is lost, it polls again only after five
+/// seconds, which exceeds this bound.
 const DELIVERY_DELAY_MAX: Nanos = 4 * SECOND;
 
-/// How long a group that is well may take for what concerns it alone.
+/// How long a healthy group may take for an operation that involves no other group, in addition to a reserve's timeout.
 const LOCAL_LATENCY_MAX: Nanos = 4 * SECOND;
 
 pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Vec<Finding> {
@@ -26,7 +28,7 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
     findings
 }
 
-/// Ids that name another group than one that owned the tube.
+/// Checks G7: the ID of each new job names a group that owned its tube at some time.
 fn check_id_groups(run: &Run) -> Option<Finding> {
     run.ops.iter().enumerate().find_map(|(index, op)| {
         let (Call::Put { tube, .. }, Some(Reply::Inserted { job })) = (&op.call, op.reply()) else {
@@ -43,7 +45,7 @@ fn check_id_groups(run: &Run) -> Option<Finding> {
     })
 }
 
-/// Answers that needed a group of which no majority lived from the question to the answer.
+/// Checks G4: an operation is not acknowledged if a group that it needs had no majority from its request to its reply.
 fn check_majorities(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
     let outages: Vec<_> = run
         .groups
@@ -96,7 +98,7 @@ fn sole_group(groups: &[GroupId]) -> Option<GroupId> {
     }
 }
 
-/// When fewer nodes of a group lived than were a majority at the beginning.
+/// Returns the intervals in which fewer of the group's nodes were running than a majority of its initial size.
 fn majority_outages(run: &Run, group: GroupId) -> Vec<(Nanos, Nanos)> {
     let Some(config) = run.header.groups.get(usize::from(group.0)) else {
         return Vec::new();
@@ -126,7 +128,8 @@ fn majority_outages(run: &Run, group: GroupId) -> Vec<(Nanos, Nanos)> {
     outages
 }
 
-/// Jobs that were put while somebody waited in several groups, and that he got late.
+/// Checks G5: a blocked reserve across groups gets a new job within [`DELIVERY_DELAY_MAX`]. Tubes with a pause in the
+/// run are skipped.
 fn check_cross_group_reserves(
     run: &Run,
     partition: &Partition,
@@ -176,8 +179,10 @@ fn check_cross_group_reserves(
     finding
 }
 
-/// When a job was surely ready, and the first reserve that got it, if that one waited in several groups and
-/// nothing was broken that it needed.
+/// Returns the time by which the job was certainly ready, and the index of the reserve that first got it.
+///
+/// Returns `None` unless the job had no delay, the reserve could block and spanned groups, and neither the job's group
+/// nor that of the client's node had a fault.
 fn first_cross_group_reserve(run: &Run, job_history: &JobHistory) -> Option<(Nanos, usize)> {
     let put = &run.ops[job_history.put];
     let Call::Put { delay, .. } = put.call else {
@@ -199,7 +204,7 @@ fn first_cross_group_reserve(run: &Run, job_history: &JobHistory) -> Option<(Nan
         .all(|group| run.is_fault_free_in(*group, from, op.completed_at));
     let is_cross_group = *timeout != Some(Seconds(0)) && run.groups.spans_groups(tubes);
     let was_reserved = matches!(op.reply(), Some(Reply::Reserved { .. }));
-    // One whose first taker is not known may have been with him meanwhile.
+    // Another write to the job that began before the reply may have made it unavailable for a while.
     let is_uncontended = job_history.ops.iter().all(|index| {
         let other = &run.ops[*index];
         *index == first
@@ -211,9 +216,9 @@ fn first_cross_group_reserve(run: &Run, job_history: &JobHistory) -> Option<(Nan
         .then_some((ready_at, first))
 }
 
-/// Whoever asks a node of a group that is well about what that group alone owns is answered, and soon.
+/// Checks G9: during a fault elsewhere, a healthy group promptly serves the operations that involve no other group.
 fn check_fault_isolation(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
-    // Who got a job of another group is asked there, too, whether a hold ends soon.
+    // Once a connection has reserved a job of another group, its reserves also check for `DEADLINE_SOON` there.
     let mut first_remote_job: HashMap<u64, Nanos> = HashMap::new();
     for op in &run.ops {
         if let Some(Reply::Reserved { job, .. }) = op.reply()
@@ -255,7 +260,7 @@ fn check_fault_isolation(run: &Run, coverage: &mut Coverage) -> Option<Finding> 
     first_finding
 }
 
-/// For how long somebody was ready to wait for a job.
+/// Returns how long `op` may block by request: the timeout of a reserve, and zero for other operations.
 fn reserve_timeout(op: &Operation) -> Nanos {
     match &op.call {
         Call::Reserve { timeout, .. } => {
@@ -265,8 +270,8 @@ fn reserve_timeout(op: &Operation) -> Nanos {
     }
 }
 
-/// Told that nobody could be asked, or nothing at all. A connection that is closed may have held something of
-/// the other group.
+/// Whether the node replied that it was unavailable, or did not reply in time. A closed connection does not count,
+/// because it may have had a session in the failed group.
 fn was_unavailable(op: &Operation) -> bool {
     match &op.outcome {
         Outcome::Replied(reply) => matches!(reply, Reply::InternalError | Reply::Draining),

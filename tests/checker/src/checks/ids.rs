@@ -1,4 +1,4 @@
-//! I7: ids are unique and increase in the order of commits.
+//! Checks I7: job IDs are unique and increase in commit order.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use crate::{
     history::{Call, Reply},
 };
 
-/// Two puts never get one id, and who puts after another of the same group was answered gets the larger id.
+/// Checks that no two puts get the same ID, and that IDs increase within each group.
 pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut puts = Vec::new();
@@ -44,8 +44,9 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     findings
 }
 
+/// Checks that a put gets no smaller ID than any put that completed before it was invoked.
 fn check_increasing(run: &Run, puts: Vec<(usize, u64)>) -> Option<Finding> {
-    // Puts are sorted by their questions; those answered so far by their answers.
+    // `puts` is in order of invocation. Walk through it and track the largest ID among the puts completed so far.
     let mut by_completion = puts.clone();
     by_completion.sort_by_key(|(index, _)| run.ops[*index].completed_at);
     let mut by_completion = by_completion.into_iter().peekable();

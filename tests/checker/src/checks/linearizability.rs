@@ -1,4 +1,8 @@
-//! Orders: of each job's operations, and of each tube's.
+//! Runs the linearizability search on each job and each tube, and turns a failed search into a finding.
+//!
+//! To name the violated invariant, the search is repeated with one [`Rule`] of the model disabled at a time. The first
+//! rule whose removal allows an order is the violated one. The history is then shrunk to a short excerpt that still
+//! fails.
 
 use std::collections::BTreeSet;
 
@@ -12,34 +16,36 @@ use crate::{
     search::{DeadEnd, SearchResult, Step, search},
 };
 
-/// Configurations that one job's search may look at.
+/// The base budget of the search for one job, in attempts to place a step.
 const JOB_BUDGET: u64 = 300_000;
 
-/// Configurations that one tube's search may look at: so many, and so many for each operation.
+/// The base budget of the search for one tube. Every search, including that for a job, also gets
+/// [`TUBE_BUDGET_PER_STEP`] for each step.
 const TUBE_BUDGET: u64 = 1_000_000;
 const TUBE_BUDGET_PER_STEP: u64 = 60;
 
-/// The same for a look that may miss an order.
+/// The base budget of each quick search of a tube. These run before the full search, and may miss an order.
 const QUICK_BUDGET: u64 = 100_000;
 
-/// Jobs that are told of; the others of a broken run look the same.
+/// The per-job search stops after this many findings, because further ones usually have the same cause.
 const JOB_FINDINGS_MAX: usize = 30;
 
-/// Jobs of a tube that are told of together.
+/// The maximum number of jobs to which a failed tube is reduced for its excerpt.
 const EXCERPT_JOBS_MAX: usize = 5;
 
-/// What the lives of the jobs, each by itself, say.
+/// The results of the per-job searches.
 #[derive(Debug, Default)]
 pub(crate) struct JobResults {
-    /// Those that have no order.
+    /// One finding for each job that is not linearizable.
     pub(crate) findings: Vec<Finding>,
-    /// The tubes of these.
+    /// The tubes of the jobs in `findings`.
     pub(crate) failed_tubes: BTreeSet<TubeName>,
-    /// Operations without an answer that the others' orders contain.
+    /// The operations with an unknown outcome that are part of the order found for some job. The tube search uses them
+    /// as hints.
     effective_ops: BTreeSet<usize>,
 }
 
-/// Searches the life of each job.
+/// Checks that the operations on each job are linearizable.
 pub(crate) fn check_jobs(run: &Run, partition: &Partition, coverage: &mut Coverage) -> JobResults {
     let mut job_results = JobResults::default();
     for job in 0..partition.jobs.len() {
@@ -70,7 +76,7 @@ pub(crate) fn check_jobs(run: &Run, partition: &Partition, coverage: &mut Covera
     job_results
 }
 
-/// Searches each tube as a whole.
+/// Checks that the operations on each tube as a whole are linearizable.
 pub(crate) fn check_tubes(
     run: &Run,
     partition: &Partition,
@@ -90,7 +96,7 @@ pub(crate) fn check_tubes(
             step.try_first =
                 step.to == Nanos::MAX && step.model_op.has_lasting_effect() && took_effect(step);
         }
-        // First as the jobs' own orders suggest, without what else may have happened.
+        // Start with quick searches. The first two include only those optional steps that the per-job orders used.
         let likely = steps
             .iter()
             .filter(|step| step.to != Nanos::MAX || took_effect(step));
@@ -130,7 +136,7 @@ pub(crate) fn check_tubes(
     findings
 }
 
-/// A part of the history that can be searched by itself.
+/// The jobs that one search covers: a single job, a tube, or some of a tube's jobs.
 struct SearchScope<'a> {
     run: &'a Run,
     partition: &'a Partition,
@@ -139,6 +145,7 @@ struct SearchScope<'a> {
     unseen_reserves: &'a [Nanos],
     unseen_puts: &'a [Nanos],
     is_single_job: bool,
+    /// The number of jobs in the whole tube, or 1 in a single-job search.
     tube_job_count: usize,
     budget: u64,
 }
@@ -184,7 +191,7 @@ impl<'a> SearchScope<'a> {
         }
     }
 
-    /// The groups in which its jobs were.
+    /// Returns the groups of the scope's jobs, or all groups if it has no jobs.
     fn groups(&self) -> Vec<GroupId> {
         let jobs = self.params.iter().map(|job| JobId(job.id).group());
         let jobs: BTreeSet<_> = jobs.collect();
@@ -211,7 +218,7 @@ impl<'a> SearchScope<'a> {
         budget: u64,
         backjump: bool,
     ) -> SearchResult {
-        // What a job counts was looked at in its own life.
+        // The per-job searches have already checked the `stats-job` counters.
         let rules = if self.is_single_job {
             rules
         } else {
@@ -239,7 +246,7 @@ impl<'a> SearchScope<'a> {
         matches!(self.search(steps, rules), SearchResult::NoOrder(_))
     }
 
-    /// The rule whose dropping gives an order.
+    /// Returns the first of `rules` whose removal makes `steps` linearizable.
     fn violated_rule(&self, steps: &[Step], rules: &[Rule]) -> Option<Rule> {
         let has_order_without = |rule: &&Rule| {
             matches!(
@@ -250,7 +257,8 @@ impl<'a> SearchScope<'a> {
         rules.iter().find(has_order_without).copied()
     }
 
-    /// Names what was broken, with as little of the history as shows it.
+    /// Builds the finding for a failed search. It names the violated rule, and omits the steps that are not needed to
+    /// show the violation.
     fn explain(
         &self,
         run: &Run,
@@ -260,14 +268,14 @@ impl<'a> SearchScope<'a> {
         rules: &[Rule],
     ) -> Finding {
         let time = steps[dead_end.step].to;
-        // What came later tells a lost job from an old look; but a queue that breaks one promise
-        // often breaks another later.
+        // Diagnose the full history first, because later steps distinguish a lost job from a stale read. If later
+        // violations hide the cause, use only the steps up to the dead end.
         let mut minimal = steps.clone();
         minimal.retain(|step| step.from <= time);
         let violated_rule = self
             .violated_rule(&steps, rules)
             .or_else(|| self.violated_rule(&minimal, rules));
-        // What only looks can be left out without making a sound history unsound.
+        // Try to remove each step that changes no state. Removing such a step cannot make a valid history invalid.
         let mut kept = 0;
         while kept < minimal.len() {
             let is_removable =
@@ -322,7 +330,7 @@ fn describe_final_state(step: &Step) -> String {
     }
 }
 
-/// A tube has no order: with which of its jobs alone has it none?
+/// Builds the finding for a tube that is not linearizable, from a few of its jobs if they fail by themselves.
 fn explain_tube(
     run: &Run,
     partition: &Partition,
@@ -347,7 +355,7 @@ fn explain_tube(
         let sub_scope = SearchScope::for_tube(run, partition, tube, jobs.to_vec());
         let mut steps = partition.tube_steps(run, tube, jobs);
         steps.retain(|step| step.from <= failed_step.to);
-        // Of what concerns the tube as a whole: pauses, and what could not be placed.
+        // Of the steps that name no job, keep only pauses, kicks and the step that failed.
         steps.retain(|step| {
             step.model_op.job().is_some()
                 || matches!(step.model_op, ModelOp::Pause { .. } | ModelOp::Kick { .. })
@@ -355,10 +363,10 @@ fn explain_tube(
         });
         (sub_scope, steps)
     };
-    // More would have too many ways to be kicked.
+    // Limit the jobs, because the possible outcomes of a kick grow exponentially with their number.
     jobs.truncate(EXCERPT_JOBS_MAX);
     let (reduced, reduced_steps) = sub_scope(&jobs);
-    // Without the other jobs a count is wrong anyhow.
+    // A `stats-tube` reply cannot be judged without all jobs of the tube.
     let is_stats_tube = matches!(failed_step.model_op, ModelOp::StatsTube { .. });
     if is_stats_tube || !reduced.has_no_order(&reduced_steps, Rules::ALL) {
         let whole_tube = SearchScope::for_tube(run, partition, tube, tube.jobs.clone());

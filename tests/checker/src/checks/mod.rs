@@ -1,5 +1,5 @@
-//! What each invariant is held against. [`searching`] looks for orders; the others are conditions
-//! that hold in every order.
+//! The checks. `linearizability` searches for a valid order of operations. The other modules check necessary
+//! conditions, which need no search.
 
 mod clock;
 mod disk;
@@ -18,8 +18,8 @@ use trellis_types::TubeName;
 
 use crate::{Coverage, Finding, Run, partition::Partition};
 
-/// All necessary conditions. A tube in `broken` has a job whose life is broken, and so no order that
-/// could be looked at.
+/// Checks all necessary conditions. The delivery order is not checked in `failed_tubes`, which contain a job that is
+/// not linearizable.
 pub(crate) fn check_conditions(
     run: &Run,
     partition: &Partition,

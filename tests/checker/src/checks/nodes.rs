@@ -1,4 +1,4 @@
-//! I10 and I11: nodes hold the same, and count what they hold.
+//! Checks I10 and I11: the counters of each node match its jobs, and all nodes have the same state.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -9,7 +9,6 @@ use crate::{
     history::{Call, FinalState, JobState, Nanos, managed::Event},
 };
 
-/// Digests at equal indices, final states against each other, counters against jobs.
 pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     let mut findings = check_digests(run, coverage);
     for state in &run.final_states {
@@ -20,6 +19,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     findings
 }
 
+/// Checks that the digests of one group are equal at equal applied indexes.
 fn check_digests(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     let sampled = run.samples.iter().map(|sample| {
         (
@@ -65,7 +65,7 @@ fn check_digests(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     Vec::new()
 }
 
-/// The tubes' counters against the jobs that are there.
+/// Checks the `stats-tube` counters of a final state against the jobs in it.
 fn check_tube_counters(run: &Run, state: &FinalState) -> Option<Finding> {
     let mut counted: BTreeMap<&str, [u64; 5]> = BTreeMap::new();
     for job in &state.jobs {
@@ -116,7 +116,8 @@ fn check_tube_counters(run: &Run, state: &FinalState) -> Option<Finding> {
     None
 }
 
-/// `total-jobs` against the puts.
+/// Checks that `total-jobs` lies between the number of acknowledged puts and the number of puts and sends that may have
+/// taken effect.
 fn check_total_jobs(run: &Run) -> Option<Finding> {
     let is_put = |call: &Call| matches!(call, Call::Put { .. });
     let puts = run.ops.iter().filter(|op| is_put(&op.call));
@@ -144,7 +145,7 @@ fn check_total_jobs(run: &Run) -> Option<Finding> {
     })
 }
 
-/// All nodes show the same jobs once everything is over, but for what runs with time.
+/// Checks that the final states list the same jobs as the first one, ignoring `age` and `time_left`.
 fn check_final_states_equal(run: &Run) -> Option<Finding> {
     let (first, others) = run.final_states.split_first()?;
     let comparable_jobs = |state: &FinalState| -> BTreeMap<u64, String> {
@@ -155,7 +156,7 @@ fn check_final_states_equal(run: &Run) -> Option<Finding> {
         });
         entries.collect()
     };
-    // Nothing that time moves by itself between two readings.
+    // A reserved or delayed job can change by itself between two readings, so such states are not compared.
     let has_no_timers = |state: &FinalState| {
         let has_timer = |job_state| matches!(job_state, JobState::Reserved | JobState::Delayed);
         !state.jobs.iter().any(|job| has_timer(job.state))

@@ -1,5 +1,5 @@
-//! I8 and I17 without a search: what was surely ready all the while somebody was served something
-//! worse, or nothing.
+//! Checks I8 and I17 without a search: a reserve must not get a worse job, or `TIMED_OUT`, if some job was certainly
+//! ready from its request to its reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +11,19 @@ use crate::{
     partition::{Partition, TubeHistory},
 };
 
-/// A time in which a job was ready whatever order one chooses.
+/// An interval in which a job was ready in every possible order of the operations.
 #[derive(Clone, Copy, Debug)]
 struct ReadyInterval {
     from: Nanos,
     to: Nanos,
+    /// The job's priority and ID. A smaller key is delivered first.
     key: (u32, u64),
     job: usize,
+    /// The index of the put or release that made the job ready.
     ready_op: usize,
 }
 
-/// Holds each delivery, and each `TIMED_OUT`, against what was surely ready.
+/// Reports the first violation in each tube that is not in `failed_tubes`.
 pub(super) fn check(
     run: &Run,
     partition: &Partition,
@@ -51,7 +53,8 @@ pub(super) fn check(
     findings
 }
 
-/// Reserves of a tube by the moment of their questions, with what they got of it.
+/// Returns the reserves that got a job of `tube` or prove that it was empty, in order of invocation. Each comes with
+/// the job that it got.
 fn completed_reserves(
     run: &Run,
     partition: &Partition,
@@ -102,7 +105,8 @@ fn ready_intervals(run: &Run, partition: &Partition, tube: &TubeHistory) -> Vec<
                 ) => priority.0,
                 _ => continue,
             };
-            // Whatever else may have changed it, not surely before it became ready.
+            // The interval ends at the invocation of the first other write to the job that may have taken effect after
+            // this one.
             let others = job_history.ops.iter().filter(|other| **other != *ready_op);
             let to = others
                 .map(|other| &run.ops[*other])
@@ -110,7 +114,7 @@ fn ready_intervals(run: &Run, partition: &Partition, tube: &TubeHistory) -> Vec<
                 .map(|other| other.invoked_at)
                 .min()
                 .unwrap_or(Nanos::MAX);
-            // So may reserves without an answer.
+            // It also ends at the tube's first unseen reserve, which may have taken the job.
             let first_unseen_reserve = tube.unseen_reserves.first().copied().unwrap_or(Nanos::MAX);
             let to = to.min(first_unseen_reserve);
             if to > op.completed_at {
@@ -128,7 +132,7 @@ fn ready_intervals(run: &Run, partition: &Partition, tube: &TubeHistory) -> Vec<
     intervals
 }
 
-/// Times in which the tube may have been paused.
+/// Returns the intervals in which the tube may have been paused.
 fn pause_intervals(run: &Run, tube: &TubeHistory) -> Vec<(Nanos, Nanos)> {
     let late = run.header.bounds.late_ms.saturating_mul(1_000_000);
     let interval = |op: &usize| {
@@ -167,7 +171,8 @@ fn first_violation(
         {
             continue;
         }
-        // A job's priority when it was taken is that of the last put or release before.
+        // Compare with the best priority that the delivered job can have had, so that only a certainly better job
+        // counts.
         let key = match delivered {
             None => None,
             Some(job) => Some((
@@ -207,7 +212,8 @@ fn first_violation(
     None
 }
 
-/// The largest priority that a job can have had when operation `taken` took it.
+/// Returns the lowest (most urgent) priority that a put, release or bury may have given the job before `reserve`
+/// completed.
 fn best_priority(run: &Run, partition: &Partition, job: usize, reserve: usize) -> Option<u32> {
     let reserve = &run.ops[reserve];
     let priorities = partition.jobs[job]
@@ -221,6 +227,5 @@ fn best_priority(run: &Run, partition: &Partition, job: usize, reserve: usize) -
             | Call::Bury { priority, .. } => Some(priority.0),
             _ => None,
         });
-    // The most urgent of them: only what beats that was surely better.
     priorities.min()
 }

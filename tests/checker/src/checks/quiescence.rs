@@ -1,4 +1,4 @@
-//! What is left when all is over: nothing stuck (I6), and nothing that nobody put (I7).
+//! Checks the state at the end of a run: no job is stuck (I6), and none exists without a put (I7).
 
 use std::collections::HashSet;
 
@@ -8,7 +8,6 @@ use crate::{
     partition::Partition,
 };
 
-/// The last phase and the final states.
 pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Vec<Finding> {
     let mut findings = Vec::new();
     let jobs_left = run
@@ -38,7 +37,7 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
     findings
 }
 
-/// Everything was drained; so nothing can be left.
+/// Reports a job that remains in a final state although the drain phase reported success.
 fn check_no_job_left(run: &Run, partition: &Partition) -> Option<Finding> {
     run.final_states.iter().find_map(|state| {
         let job = state.jobs.first()?;
@@ -73,7 +72,7 @@ fn check_no_job_left(run: &Run, partition: &Partition) -> Option<Finding> {
     })
 }
 
-/// Jobs that were seen at the end, and that no put can have made.
+/// Reports a final state that has more jobs with unknown IDs than there were unseen puts to create them.
 fn check_unknown_jobs(run: &Run, partition: &Partition) -> Option<Finding> {
     let unseen_puts: usize = partition
         .tubes

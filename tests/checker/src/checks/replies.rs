@@ -1,4 +1,5 @@
-//! Answers against their own questions: bodies (I20), ids and tubes (I7, I8, I17), warnings (I5).
+//! Checks each reply against its request and the job's put: bodies (I20), IDs and tubes (I7, I8, I17), and
+//! `DEADLINE_SOON` (I5).
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,7 +11,6 @@ use crate::{
     partition::Partition,
 };
 
-/// Looks at each answer that shows a job, and at answers that fit no question.
 pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Vec<Finding> {
     let mut puts: HashMap<&str, (usize, &Body)> = HashMap::new();
     for (index, op) in run.ops.iter().enumerate() {
@@ -34,6 +34,7 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
             excerpt,
         ));
     };
+    // For each connection, the invocation time of its first successful reserve or touch.
     let mut first_reserved: HashMap<u64, u64> = HashMap::new();
     for op in &run.ops {
         if let Some(Reply::Reserved { .. } | Reply::Touched) = op.reply() {
@@ -124,10 +125,10 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
     findings
 }
 
-/// Whether the protocol has such an answer to such a question.
+/// Whether the protocol allows `reply` in response to `call`, for the pairs that [`check`] does not handle itself.
 fn is_valid_reply(reply: &Reply, call: &Call) -> bool {
     match reply {
-        // What a server may say to anything.
+        // Any request may get these errors.
         Reply::OutOfMemory | Reply::InternalError => true,
         Reply::Draining => matches!(call, Call::Put { .. }),
         Reply::NotFound => !matches!(
@@ -143,7 +144,7 @@ fn is_valid_reply(reply: &Reply, call: &Call) -> bool {
         Reply::KickedJob => matches!(call, Call::KickJob { .. }),
         Reply::Paused => matches!(call, Call::PauseTube { .. }),
         Reply::TubeStats(_) => matches!(call, Call::StatsTube { .. }),
-        // Looked at before; here they stand beside a question that they do not fit.
+        // `check` has already handled the valid uses of these replies, and `Other` has none.
         Reply::Inserted { .. }
         | Reply::Reserved { .. }
         | Reply::Found { .. }

@@ -1,36 +1,40 @@
+//! Generates job bodies, and summarizes them for the history.
+
 use serde::{Deserialize, Serialize};
 
-/// What is known of a job's body: enough to follow a job whose id nobody was told, and to see that
-/// not a byte has changed.
+/// A summary of a job's body. It identifies the job even if no client learned its ID, and reveals altered content.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Body {
-    /// Unique among all puts of a run; `None` if no key could be read in it.
+    /// A name at the start of the body, which is unique among the puts of a run. `None` if the body has no readable
+    /// key.
     pub key: Option<String>,
-    /// Its length.
+    /// The body's length.
     pub bytes: u32,
-    /// CRC-32C of all its bytes.
+    /// The CRC-32C of the whole body.
     pub crc: u32,
 }
 
-/// Stands between a body's key and what follows.
+/// The byte that separates a body's key from its filler.
 const END_OF_KEY: u8 = b'|';
 
 impl Body {
-    /// The body of `key`, filled up to `bytes` bytes (at least the key and its end).
+    /// Returns the summary of the body that [`Body::content`] generates from the same arguments.
     pub fn generate(key: &str, bytes: u32) -> Self {
         Self::from_content(&Self::content(key, bytes))
     }
 
-    /// What [`Body::named`] speaks of: the key, then bytes of every value, CRLF and NUL among them.
+    /// Generates a body of `bytes` bytes: the key, a separator, CRLF, NUL and pseudorandom filler. The key and the
+    /// separator are never truncated.
     pub fn content(key: &str, bytes: u32) -> Vec<u8> {
         let mut content = Vec::with_capacity(bytes as usize);
         content.extend_from_slice(key.as_bytes());
         content.push(END_OF_KEY);
-        // What the codec could stumble over stands first, so that short bodies have it too.
+        // The bytes that could confuse the codec come first, so that short bodies contain them too.
         content.extend_from_slice(b"\r\n\0");
         let mut state = u64::from(crc32c::crc32c(key.as_bytes())) | 1;
         while content.len() < bytes as usize {
-            // Knuth's multiplicative congruence: every byte value, and no two bodies alike.
+            // Knuth's linear congruential generator, seeded from the key, yields all byte values and different filler
+            // for different keys.
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
@@ -40,7 +44,7 @@ impl Body {
         content
     }
 
-    /// What is to be recorded of a body that arrived.
+    /// Summarizes the bytes of a body.
     pub fn from_content(content: &[u8]) -> Self {
         let key = content
             .iter()

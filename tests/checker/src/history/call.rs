@@ -1,3 +1,5 @@
+//! The beanstalkd requests that a history records.
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -5,11 +7,11 @@ use trellis_types::{JobId, Priority, Seconds, TubeName};
 
 use super::Body;
 
-/// A question of a client. Each names the tube that its connection uses or watches, so that none
-/// has to be remembered.
+/// A client's request. A command that depends on the used or watched tubes names them, so the checker need not track
+/// `use` and `watch`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "do")]
-#[allow(missing_docs)] // the fields are the protocol's own
+#[allow(missing_docs)] // the fields follow the protocol
 pub enum Call {
     Put {
         tube: TubeName,
@@ -20,7 +22,7 @@ pub enum Call {
     },
     Reserve {
         tubes: Vec<TubeName>,
-        /// `None` waits for ever.
+        /// `None` blocks indefinitely.
         timeout: Option<Seconds>,
     },
     ReserveJob {
@@ -66,7 +68,8 @@ pub enum Call {
     StatsTube {
         tube: TubeName,
     },
-    /// Somebody must use or watch the tube all the while, or the pause may go with the tube.
+    /// Some client must use or watch the tube throughout the pause. Otherwise an empty tube may be removed, and its
+    /// pause with it.
     PauseTube {
         tube: TubeName,
         delay: Seconds,
@@ -74,7 +77,7 @@ pub enum Call {
 }
 
 impl Call {
-    /// The job that it names, if it names one.
+    /// Returns the job ID that the request names, if any.
     pub fn job(&self) -> Option<JobId> {
         match self {
             Self::ReserveJob { job }
@@ -89,7 +92,7 @@ impl Call {
         }
     }
 
-    /// The tube that it names, if it is one.
+    /// Returns the tube of a request on a single tube. A reserve returns `None`.
     pub fn tube(&self) -> Option<&TubeName> {
         match self {
             Self::Put { tube, .. }
@@ -103,7 +106,7 @@ impl Call {
         }
     }
 
-    /// Whether it only looks.
+    /// Whether the request is a peek or a statistics command.
     pub fn is_read(&self) -> bool {
         matches!(
             self,
@@ -116,7 +119,8 @@ impl Call {
         )
     }
 
-    /// Whether its answer can come without the log: a read, or a poll of a queue that looks empty.
+    /// Whether a node can reply without writing a log entry. That is true of a read, and of a reserve with a zero
+    /// timeout (design 6.2).
     pub fn may_bypass_log(&self) -> bool {
         self.is_read()
             || matches!(
@@ -129,7 +133,7 @@ impl Call {
     }
 }
 
-/// As a person would type it, with the tube where the line itself does not say it.
+/// Formats the request like a protocol command, and adds the tubes that the command leaves implicit.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 use super::Nanos;
 use crate::workload::scenario::{Action, Consumer, Scenario};
 
-/// The managed load of a run.
+/// The parameters of a run's managed workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManagedLoad {
-    /// Scenarios that run at the same time.
+    /// The number of scenarios that run at the same time.
     pub concurrency: u32,
     /// Whether the cluster is healthy whenever no fault is recorded. Real processes on a busy machine can stall at any time.
     pub all_faults_known: bool,
 }
 
-/// One event of a scenario. A field `from` is the time at which the request was first sent.
+/// One event of a scenario. A field named `from` holds the time at which the request was first sent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[allow(missing_docs)] // each variant describes its fields
@@ -23,20 +23,20 @@ pub enum Event {
     Began { scenario: Box<Scenario>, level: u32 },
     /// A message is about to be sent.
     Sending { message: usize },
-    /// The cluster acknowledged it.
+    /// The cluster acknowledged the send.
     Sent { message: usize },
-    /// Additional messages that are not in the scenario's plan. They count only towards `total-jobs`.
+    /// Messages that are not in the scenario's plan may have been sent. They count only toward `total-jobs`.
     Ballast { messages: u64 },
     /// A consumer received a message. Deliveries are numbered in the order of these events.
     Delivered(Delivery),
-    /// The lease was extended without naming a time.
+    /// The consumer extended its lease without specifying a duration.
     Extended { delivery: usize, from: Nanos },
     /// The consumer is about to act.
     Handled { delivery: usize, action: Action },
-    /// The cluster confirmed that the action took effect.
+    /// The cluster confirmed that the consumer's action took effect.
     Confirmed { delivery: usize },
-    /// The scenario's operation was acknowledged. `moved` are the messages that it certainly moved into the main queue with
-    /// one request, each with its number of attempts until then.
+    /// The scenario's operation was acknowledged. `moved` lists the messages that it certainly moved into the main
+    /// queue with one request, each with its number of attempts until then.
     Operated {
         from: Nanos,
         moved: Vec<(usize, u32)>,
@@ -45,24 +45,26 @@ pub enum Event {
     Limited { allowed: u64, found: u64 },
     /// The counters of the main queue.
     Counted(Counters),
-    /// The main queue was idle. These messages were left in any of the scenario's queues.
+    /// The main queue was idle. `left` lists the messages that remained in any of the scenario's queues.
     Audited {
         counters: Counters,
         left: Vec<usize>,
     },
-    /// Message history was compared with the deliveries that consumers saw. `is_short` means that the queue's limit
-    /// deletes records during the scenario.
+    /// Message history was compared with the deliveries that consumers saw. `is_short` means that the queue's history
+    /// limit deletes records during the scenario.
     HistoryRead {
         attempts: u64,
         gaps: Vec<String>,
         is_short: bool,
         contradiction: Option<String>,
     },
-    /// A queue was deleted, and so many jobs were left under its name.
+    /// A queue was deleted, and `left` jobs remained under its name.
     Deleted { left: u64 },
-    /// The scenario's URL schedule was asked, once, to change its URL and its body to those with this number.
+    /// A client sent one request, without retries, to set the URL and the body of the scenario's schedule to version
+    /// `change`.
     UrlChanged { change: u32, acknowledged: bool },
-    /// A run of that schedule delivered this body to this URL. Afterwards the schedule had the body `stored`.
+    /// A run of the schedule delivered version `body` of the body to version `url` of the URL. Afterwards the schedule
+    /// had version `stored` of the body.
     UrlRun { body: u32, url: u32, stored: u32 },
     /// The cluster gave a response that the API does not allow here.
     Unexpected { response: String },
@@ -73,27 +75,26 @@ pub enum Event {
 /// A message as a consumer received it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
-    /// Who received it.
+    /// The kind of consumer that received the message.
     pub consumer: Consumer,
     /// The cluster granted the delivery after this time.
     pub from: Nanos,
-    /// The node that granted it, if known.
+    /// The node that granted the delivery, if known.
     pub node: Option<String>,
-    /// The id that the cluster gave the message.
+    /// The ID that the cluster gave the message.
     pub id: String,
-    /// The body.
     pub body: String,
-    /// The attempt, if the protocol reports it.
+    /// The attempt number, if the protocol reports it.
     pub attempt: Option<u32>,
-    /// The failures so far, if the protocol reports them.
+    /// The message's number of failures so far, if the protocol reports it.
     pub failures: Option<u32>,
-    /// The timeout that the pull asked for.
+    /// The lease duration in seconds, if the pull requested one.
     pub timeout_s: Option<u32>,
 }
 
 /// The `totals` and the `backlog` of a queue's statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)] // as in the HTTP API
+#[allow(missing_docs)] // the fields follow the HTTP API
 pub struct Counters {
     pub sent: u64,
     pub moved_in: u64,

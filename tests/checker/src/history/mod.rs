@@ -1,9 +1,11 @@
-//! What is recorded: one JSON object a line, so that it can be written while the run goes on, read
-//! while it is being written, and searched with the usual tools.
+//! The format of a history, with its writer and reader.
 //!
-//! Times are nanoseconds of one monotonic clock: the recorder's. A question is stamped before its
-//! first byte is sent, an answer after its last byte has arrived. Lines may stand in any order as
-//! long as an operation's question stands before its answer.
+//! A history has one JSON object per line, so it can be written and read during the run, and searched with ordinary
+//! tools. The header comes first. Records need not be sorted by time, but a connection's `Opened` record must precede
+//! its requests, and a request must precede its outcome.
+//!
+//! Times are nanoseconds on one monotonic clock, that of the process that records. A request is timestamped before its
+//! first byte is sent, and a reply after its last byte has arrived.
 
 mod body;
 mod call;
@@ -23,7 +25,7 @@ pub use record::{
 pub use recorder::Recorder;
 pub use reply::{JobState, JobStats, Reply, TubeStats};
 
-/// Nanoseconds of the run's clock.
+/// A time on the recording clock, or a duration, in nanoseconds.
 pub type Nanos = u64;
 
 /// Nanoseconds in a millisecond.

@@ -1,3 +1,5 @@
+//! Reads the records of a history from a file or stream.
+
 use std::{
     fs::File,
     io::{self, BufRead, BufReader},
@@ -6,40 +8,33 @@ use std::{
 
 use super::Record;
 
-/// A line that is no record.
+/// A line of a history could not be read or parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// It could not be read.
     #[error("line {line} cannot be read")]
     Io {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: u64,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// It says nothing known.
+    /// The line is not a valid record.
     #[error("line {line} is no record of a history")]
     Json {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: u64,
-        /// Why.
         #[source]
         source: serde_json::Error,
     },
 }
 
-/// Reads a whole history.
-///
-/// # Errors
-///
-/// The file can't be read, or a line of it is no record.
+/// Reads all records of a history file. Fails at the first line that cannot be read or parsed.
 pub fn read_file(file: &Path) -> io::Result<Vec<Record>> {
     let records: Result<_, _> = read(BufReader::new(File::open(file)?)).collect();
     records.map_err(io::Error::other)
 }
 
-/// Reads records one by one. Empty lines are skipped.
+/// Reads records one at a time, and skips blank lines.
 pub fn read(input: impl BufRead) -> impl Iterator<Item = Result<Record, ReadError>> {
     (1..).zip(input.lines()).filter_map(|(line, text)| {
         let text = match text {

@@ -1,3 +1,5 @@
+//! The records of a history. Their field and variant names are the JSON format.
+
 use serde::{Deserialize, Serialize};
 use trellis_types::{JobId, Timestamp, TubeName};
 
@@ -6,291 +8,265 @@ use super::{
     managed::{Event, ManagedLoad},
 };
 
-/// The format that this crate writes and reads.
+/// The version of the history format that this crate writes and reads.
 pub const VERSION: u32 = 1;
 
-/// One line of a history. All times `t` are [`Nanos`].
+/// One line of a history. The field `t` is the time of the event on the recording clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "record")]
 pub enum Record {
-    /// The first line.
+    /// The first record of a history.
     Header(Header),
-    /// A client's connection stands.
+    /// A client has connected.
     Opened {
-        /// When.
         t: Nanos,
-        /// Unique in the run.
+        /// The connection's ID, which is unique in the run.
         connection: u64,
-        /// Which of the workload's clients.
+        /// The number of the workload client.
         client: u32,
-        /// The node that it connected to.
+        /// The name of the node that the client connected to.
         node: String,
     },
-    /// A connection is over.
+    /// A connection was closed.
     Closed {
-        /// When the client closed it or saw that it was closed.
+        /// When the client closed the connection or noticed that it was closed.
         t: Nanos,
-        /// Which.
         connection: u64,
-        /// Whose doing it was.
         by: ClosedBy,
     },
-    /// A question, stamped before its first byte was sent.
+    /// A client is about to send a request.
     Invoked {
-        /// When.
         t: Nanos,
-        /// Unique in the run.
+        /// The operation's ID, which is unique in the run.
         op: u64,
-        /// On which connection.
         connection: u64,
-        /// What.
         call: Call,
     },
-    /// Its answer, stamped after its last byte had arrived.
-    Replied {
-        /// When.
-        t: Nanos,
-        /// To which question.
-        op: u64,
-        /// What.
-        reply: Reply,
-    },
-    /// No answer will be heard; what was asked for may have happened, may happen yet, or never.
+    /// A client has received the whole reply to a request.
+    Replied { t: Nanos, op: u64, reply: Reply },
+    /// A client will get no reply. The request may have taken effect, may do so later, or may never.
     Unknown {
         /// When the client gave up.
         t: Nanos,
-        /// Which question.
         op: u64,
-        /// `timeout`, `closed`, …
+        /// The reason, such as `timeout` or `closed`.
         why: String,
     },
-    /// Something was broken, or was mended.
+    /// A fault was injected or healed.
     Nemesis {
-        /// When.
         t: Nanos,
-        /// Its number in the list of faults.
+        /// The fault's number in the fault report.
         fault: u32,
-        /// In words.
+        /// A description of the fault.
         what: String,
-        /// The nodes concerned.
+        /// The names of the affected nodes.
         nodes: Vec<String>,
-        /// Whether it begins or ends.
         stage: FaultStage,
-        /// Whether it was seen to have happened (the process is gone, packets were dropped …).
+        /// Whether the fault verifiably took effect, for example because the process ended or packets were dropped.
         effect: bool,
     },
-    /// What became of a node's process.
+    /// A node's process was started or killed, or its disk failed.
     Node {
-        /// When.
         t: Nanos,
-        /// Which.
         node: String,
-        /// What.
         event: NodeEvent,
     },
-    /// A node was asked where it stands.
+    /// A node reported its status.
     Sample {
-        /// When the answer arrived.
+        /// When the response arrived.
         t: Nanos,
-        /// Which.
         node: String,
-        /// Its applied index.
+        /// The node's applied index.
         applied: u64,
-        /// Cluster time of the entry there, in milliseconds. Only if both are of one moment, but
-        /// for what is applied within [`Bounds::late_ms`].
+        /// The cluster time at that index, in milliseconds. If the two are read separately, they must be at most
+        /// [`TimeBounds::late_ms`] apart.
         now: Option<Timestamp>,
-        /// A state digest.
+        /// A digest of the node's state.
         digest: Option<String>,
-        /// The applied index that the digest belongs to.
+        /// The applied index at which the digest was computed.
         digest_at: Option<u64>,
     },
-    /// The faults are over and everything was to drain.
+    /// The drain phase: after the faults have ended, the clients process all remaining jobs.
     Liveness {
-        /// When it began.
+        /// When the phase began.
         t: Nanos,
-        /// When it ended.
+        /// When the phase ended.
         ended: Nanos,
-        /// Whether all of it drained within the bound.
+        /// Whether all jobs were processed within the time limit.
         drained: bool,
-        /// What did not, in words.
+        /// A description of what remained.
         left: String,
     },
-    /// What a node holds at the end.
+    /// A node's jobs and tubes at the end of the run.
     Final(FinalState),
     /// An event of the managed workload.
     Managed {
-        /// When.
         t: Nanos,
-        /// The number of its scenario.
+        /// The number of the scenario that the event belongs to.
         scenario: u32,
-        /// What.
         event: Event,
     },
 }
 
-/// What a history is about and how strictly it is to be taken.
+/// Describes a run, and sets the tolerances and requirements for checking it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Header {
-    /// [`VERSION`].
+    /// The format version, which must equal [`VERSION`].
     pub version: u32,
-    /// `sim`, `chaos`, …
+    /// The test suite that recorded the history, such as `sim` or `chaos`.
     pub instrument: String,
-    /// What replays it.
+    /// The seed from which the run was generated.
     pub seed: u64,
-    /// What was tested.
+    /// The Git commit that was tested, or an empty string.
     pub commit: String,
-    /// The workload's profile.
+    /// The name of the workload's profile.
     pub profile: String,
-    /// How exact time is.
     pub bounds: TimeBounds,
-    /// What makes the run worth anything.
+    /// The minimum activity without which the run is inconclusive.
     pub demands: Requirements,
-    /// Whether reads were allowed to be old (`reads = "local"`).
+    /// Whether the nodes ran with `reads = "local"`. Reads may then be stale, so the linearizability search ignores
+    /// them.
     pub local_reads: bool,
-    /// The groups that share the tubes, by number; empty if there is one.
+    /// The groups of a sharded cluster, indexed by group ID. It is empty without sharding.
     #[serde(default)]
     pub groups: Vec<GroupLayout>,
-    /// Tubes for clients that do one thing all the time.
+    /// The tubes of the probe clients, if the workload has any.
     #[serde(default)]
     pub errands: Option<ProbeTubes>,
-    /// The load on managed queues, if any.
+    /// The parameters of the managed workload, if the run has one.
     #[serde(default)]
     pub managed: Option<ManagedLoad>,
 }
 
-/// Tubes beside those of the workload.
+/// The tubes of the probe clients, each of which repeats one simple pattern to test a guarantee of sharded clusters.
+/// Ordinary workload clients do not put into or watch these tubes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeTubes {
-    /// One client waits in all of these, long and alone.
+    /// A single client blocks in long reserves on all of these tubes.
     pub waited: Vec<TubeName>,
-    /// Two wait in these while they are placed elsewhere.
+    /// Two clients block in reserves on these tubes, which a fault may move to another group.
     pub moving: Vec<TubeName>,
-    /// In the first of each is a job whenever its client asks for one of both.
+    /// The watch lists of two polling clients. Each keeps a job in the first tube of its list, so its reserves should
+    /// not time out.
     pub doubted: [Vec<TubeName>; 2],
-    /// Jobs of these are kept for seconds.
+    /// Slow workers keep the jobs of these tubes reserved for a while before deleting them.
     pub kept: Vec<TubeName>,
 }
 
 impl ProbeTubes {
-    /// All of them.
     pub fn tubes(&self) -> impl Iterator<Item = &TubeName> {
         let single = [&self.waited, &self.moving, &self.kept];
         single.into_iter().chain(&self.doubted).flatten()
     }
 }
 
-/// One group among several that share their tubes.
+/// The nodes and tubes of one group in a sharded cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupLayout {
-    /// Its nodes at the beginning.
+    /// The group's initial members.
     pub nodes: Vec<String>,
-    /// Nodes that may join it.
+    /// The nodes that may join the group during the run.
     pub others: Vec<String>,
-    /// The tubes that it owned at some time. One that was placed elsewhere meanwhile stands in several groups.
+    /// The tubes that the group owned at some time. A tube that was moved appears in several groups.
     pub tubes: Vec<TubeName>,
 }
 
-/// How exact time is. A sound queue on a busy machine must stay inside them.
+/// The checker's tolerances for timing. A correct cluster on a busy machine must stay within them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeBounds {
-    /// How much too early something may happen, in milliseconds: drift and rounding, and where all
-    /// nodes may start together also how slowly they told each other their wall clocks.
+    /// How early a timer may fire. This covers clock drift and rounding and, if all nodes may start together, the delay
+    /// of the messages that carry their wall clocks.
     pub early_ms: u64,
-    /// How long after its moment something that was due may still be seen undone by one who gets an
-    /// answer, in milliseconds: a tick and a change of leaders. Time in which nothing came through the
-    /// log, and somebody waited for it, does not count.
+    /// How long after its deadline a reply may still show a timer as pending. This covers a tick and a change of
+    /// leader. The time for which the log was stalled is added to it.
     pub late_ms: u64,
-    /// How long a silent node keeps its sessions, in milliseconds.
+    /// The node lease: how long an unreachable node keeps its sessions.
     pub lease_ms: u64,
-    /// Whether a wait that times out shows that nothing was ready. It does not if its node may have
-    /// been passed over because the machine was too busy for it to be heard; a poll always does.
+    /// Whether the timeout of a blocked reserve, in the absence of faults, proves that no job was ready. Set it to
+    /// false if the machine can be so busy that a healthy node is suspended and its reserves are skipped. It does not
+    /// affect reserves with a zero timeout.
     #[serde(default)]
     pub firm_waits: bool,
 }
 
-/// What makes a run worth anything. Less than that is rejected, never passed.
+/// The minimum activity of a run. A run that falls short cannot pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requirements {
-    /// Acknowledged operations at least.
+    /// The minimum number of acknowledged operations.
     pub acknowledged: u64,
-    /// Faults at least that were seen to take effect.
+    /// The minimum number of faults that verifiably took effect.
     pub faults: u64,
-    /// Final states of so many nodes at least.
+    /// The minimum number of nodes that report their final state.
     pub finals: u64,
 }
 
-/// Who closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClosedBy {
-    /// The client, having heard every answer.
+    /// The client closed the connection normally, with no request outstanding.
     Client,
-    /// The client, having lost patience with an answer.
+    /// The client closed the connection because a reply did not arrive in time.
     Impatience,
-    /// The server or the network.
+    /// The server or the network closed the connection.
     Server,
 }
 
-/// Whether a fault begins or ends.
+/// Whether a [`Record::Nemesis`] marks the start of a fault, its end, or an instantaneous fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FaultStage {
-    /// From now on.
     Begin,
-    /// Until now.
     End,
-    /// At this moment.
     Once,
 }
 
-/// What becomes of a process.
+/// A change in the condition of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeEvent {
-    /// A process was started.
     Started,
-    /// It is gone.
+    /// The process has ended.
     Killed,
-    /// From now on nothing it writes or syncs succeeds.
+    /// From now on, the node's writes and syncs fail.
     DiskFailed,
 }
 
-/// What a node holds when everything is over, read over its own doors.
+/// The jobs and tubes that one node reports through its beanstalkd port at the end of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FinalState {
-    /// When reading began.
+    /// When the client began to read the state.
     pub t: Nanos,
-    /// When it had ended.
+    /// When the client finished reading the state.
     pub ended: Nanos,
-    /// Which node.
     pub node: String,
-    /// Its applied index after reading.
+    /// The node's applied index, or 0 if it was not read. The checker does not use it.
     pub applied: u64,
-    /// Its state digest, if it told.
+    /// The digest of the node's state, if it was read.
     pub digest: Option<String>,
-    /// The applied index that the digest belongs to.
+    /// The applied index at which the digest was computed.
     pub digest_at: Option<u64>,
-    /// Ids up to this one were asked for; one of them that is not in `jobs` does not exist.
+    /// The highest job ID that was queried in its group. An ID of that group up to this one that is missing from `jobs`
+    /// does not exist.
     pub up_to: JobId,
-    /// The same of other groups' ids.
+    /// Like `up_to`, for each of the other groups.
     #[serde(default)]
     pub others_up_to: Vec<JobId>,
-    /// All jobs there are.
+    /// The jobs that exist, except in managed queues.
     pub jobs: Vec<FinalJob>,
-    /// All tubes there are.
+    /// The tubes that exist, except managed queues.
     pub tubes: Vec<TubeCounts>,
-    /// `total-jobs` of the whole cluster.
+    /// The `total-jobs` counter of the whole cluster.
     pub total_jobs: Option<u64>,
 }
 
-/// A job that is left.
+/// The statistics of a job in a final state.
 pub type FinalJob = JobStats;
 
-/// A tube that is left.
+/// The statistics of a tube in a final state.
 pub type TubeCounts = TubeStats;
 
 impl Header {
-    /// Of clients who talk to real processes.
+    /// Returns a header with time bounds that suit a test of real processes.
     pub fn for_processes(
         instrument: &str,
         seed: u64,
@@ -303,8 +279,8 @@ impl Header {
             seed,
             commit: String::new(),
             profile: profile.to_owned(),
-            // When all start together they take the time from wall clocks, as old as the messages that
-            // brought them were slow: on a busy machine, a while.
+            // Nodes that start together set cluster time from each other's wall clocks. On a busy machine, the messages
+            // that carry those can be slow.
             bounds: TimeBounds {
                 early_ms: 1_000,
                 ..TimeBounds::default()
@@ -319,7 +295,7 @@ impl Header {
 }
 
 impl Default for TimeBounds {
-    /// For real processes on a busy machine.
+    /// Returns bounds that suit real processes on a busy machine.
     fn default() -> Self {
         Self {
             early_ms: 150,
@@ -331,13 +307,12 @@ impl Default for TimeBounds {
 }
 
 impl FinalState {
-    /// Whether this id was asked for.
+    /// Whether `job` is in the range of IDs that were queried.
     pub fn covers(&self, job: JobId) -> bool {
         let mut last = [self.up_to].into_iter().chain(self.others_up_to.clone());
         last.any(|last| last.group() == job.group() && job <= last)
     }
 
-    /// The tubes by name.
     pub fn tube(&self, name: &TubeName) -> Option<&TubeCounts> {
         self.tubes.iter().find(|tube| tube.tube == *name)
     }

@@ -1,3 +1,5 @@
+//! Writes a history during a run.
+
 use std::{
     io::{self, BufWriter, Write},
     sync::{
@@ -8,8 +10,8 @@ use std::{
 
 use super::{Call, ClosedBy, Header, Nanos, Record, Reply};
 
-/// Writes a history while it happens. Shared by all clients of a run; it knows no clock, so
-/// simulated time is as good as real.
+/// Appends records to a history. All clients of a run share one recorder. Callers supply the timestamps, so it works
+/// with simulated and real time.
 pub struct Recorder {
     output: Mutex<Output>,
     next_connection: AtomicU64,
@@ -18,7 +20,7 @@ pub struct Recorder {
 
 struct Output {
     file: BufWriter<Box<dyn Write + Send>>,
-    /// The first failure; what comes after it would have a hole.
+    /// The first write error. Later records are dropped, because the history would have a gap.
     error: Option<io::Error>,
 }
 
@@ -29,7 +31,7 @@ impl std::fmt::Debug for Recorder {
 }
 
 impl Recorder {
-    /// Begins with the header.
+    /// Creates a recorder and writes `header` as the first record.
     pub fn new(out: Box<dyn Write + Send>, header: Header) -> Self {
         let recorder = Self {
             output: Mutex::new(Output {
@@ -43,7 +45,7 @@ impl Recorder {
         recorder
     }
 
-    /// Adds any record. A failure is kept and told by [`Recorder::finish`].
+    /// Appends a record. An error is kept until [`Recorder::finish`] returns it.
     pub fn write(&self, record: &Record) {
         let line = serde_json::to_vec(record);
         let mut out = self.output.lock().unwrap_or_else(PoisonError::into_inner);
@@ -57,7 +59,7 @@ impl Recorder {
         out.error = written.err();
     }
 
-    /// A connection stands; its number.
+    /// Records a new connection and returns its ID.
     pub fn opened(&self, time: Nanos, client: u32, node: &str) -> u64 {
         let connection = self.next_connection.fetch_add(1, Ordering::Relaxed);
         self.write(&Record::Opened {
@@ -69,7 +71,6 @@ impl Recorder {
         connection
     }
 
-    /// A connection is over.
     pub fn closed(&self, time: Nanos, connection: u64, by: ClosedBy) {
         self.write(&Record::Closed {
             t: time,
@@ -78,7 +79,7 @@ impl Recorder {
         });
     }
 
-    /// A question is about to be sent; its number.
+    /// Records a request that is about to be sent, and returns its operation ID.
     pub fn invoked(&self, time: Nanos, connection: u64, call: Call) -> u64 {
         let op = self.next_op.fetch_add(1, Ordering::Relaxed);
         self.write(&Record::Invoked {
@@ -90,12 +91,11 @@ impl Recorder {
         op
     }
 
-    /// Its answer has arrived.
     pub fn replied(&self, time: Nanos, op: u64, reply: Reply) {
         self.write(&Record::Replied { t: time, op, reply });
     }
 
-    /// Its answer will not arrive.
+    /// Records that the operation `op` will get no reply.
     pub fn unknown(&self, time: Nanos, op: u64, why: &str) {
         self.write(&Record::Unknown {
             t: time,
@@ -104,11 +104,7 @@ impl Recorder {
         });
     }
 
-    /// Everything is written.
-    ///
-    /// # Errors
-    ///
-    /// The first failure since the beginning.
+    /// Flushes the history, or returns the first error of an earlier write.
     pub fn finish(&self) -> io::Result<()> {
         let mut out = self.output.lock().unwrap_or_else(PoisonError::into_inner);
         match out.error.take() {

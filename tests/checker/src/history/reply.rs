@@ -1,3 +1,5 @@
+//! The beanstalkd replies that a history records.
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -5,10 +7,10 @@ use trellis_types::{JobId, Priority, Seconds, TubeName};
 
 use super::Body;
 
-/// What a client was told.
+/// A reply that a client received.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "say")]
-#[allow(missing_docs)] // the variants are the protocol's own words
+#[allow(missing_docs)] // the variants follow the protocol
 pub enum Reply {
     Inserted {
         job: JobId,
@@ -38,7 +40,7 @@ pub enum Reply {
     InternalError,
     JobStats(JobStats),
     TubeStats(TubeStats),
-    /// Something that no question here should get: the line.
+    /// A reply that no request of the workload should get, with its text.
     Other {
         line: String,
     },
@@ -55,9 +57,9 @@ pub enum JobState {
     Buried,
 }
 
-/// What `stats-job` said.
+/// The reply to `stats-job`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)] // the fields are the protocol's own
+#[allow(missing_docs)] // the fields follow the protocol
 pub struct JobStats {
     pub job: JobId,
     pub tube: TubeName,
@@ -74,9 +76,9 @@ pub struct JobStats {
     pub kicks: u32,
 }
 
-/// What `stats-tube` said, as far as a history can check it.
+/// The fields of a `stats-tube` reply that a history records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)] // the fields are the protocol's own
+#[allow(missing_docs)] // the fields follow the protocol
 pub struct TubeStats {
     pub tube: TubeName,
     pub urgent: u64,
@@ -89,7 +91,8 @@ pub struct TubeStats {
 }
 
 impl Reply {
-    /// Whether the server neither did nor will do what was asked for.
+    /// Whether the server refused the request, so that it has no effect. An unexpected reply counts as a refusal, but
+    /// `NOT_FOUND` does not.
     pub fn is_refusal(&self) -> bool {
         matches!(
             self,

@@ -1,3 +1,5 @@
+//! The model of one job: its states, its counters, and the changes that timers and unseen reserves can cause.
+
 use std::collections::HashMap;
 
 use super::{Rule, Rules};
@@ -7,26 +9,27 @@ use crate::{
     stalls::GroupStalls,
 };
 
-/// The session of a reserve that was never answered: it may hold a job without anybody knowing.
+/// The placeholder holder of a job that an unseen reserve took. An unseen reserve is one that may have reserved a job
+/// without its client learning of it.
 pub(crate) const UNKNOWN_SESSION: u64 = u64::MAX;
 
-/// What never changes of a job.
+/// The properties of a job that never change.
 #[derive(Clone, Debug)]
 pub(crate) struct JobParams {
     pub(crate) id: u64,
     pub(crate) ttr: Nanos,
 }
 
-/// A moment that is known only within bounds.
+/// The interval in which a step takes effect, given its position in the order so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeWindow {
     pub(crate) from: Nanos,
     pub(crate) to: Nanos,
-    /// The same, whatever else was placed before.
+    /// The operation's own interval from invocation to reply, which does not depend on the order.
     pub(crate) op_interval: (Nanos, Nanos),
 }
 
-/// A count that is known only within bounds.
+/// A counter whose value is known only within inclusive bounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct CountRange {
     min: u32,
@@ -39,7 +42,8 @@ impl CountRange {
         self.max += u32::from(raise_max);
     }
 
-    /// Once seen it is known.
+    /// Narrows the range to an observed `value`, and returns by how much that exceeds the old maximum. Returns `None`
+    /// if `value` is below the minimum or the excess is above `excess_max`.
     fn observe(&mut self, value: u32, excess_max: u32) -> Option<u32> {
         let excess = value.saturating_sub(self.max);
         if value < self.min || excess > excess_max {
@@ -53,7 +57,7 @@ impl CountRange {
     }
 }
 
-/// A job as far as the operations ordered so far tell.
+/// The state of a job after the steps placed so far.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Job {
     pub(crate) phase: Phase,
@@ -66,7 +70,7 @@ pub(crate) struct Job {
     kicks: CountRange,
 }
 
-/// Where it is in its life. Bounds of time: not before `from`, not after `until`.
+/// A job's place in its life cycle. A delay or reservation expires no earlier than `from` and no later than `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
     Absent,
@@ -86,27 +90,30 @@ pub(crate) enum Phase {
     Deleted,
 }
 
-/// What a job can have become by itself, and not before when.
+/// A state that a job can be in without any operation that a client observed.
 #[derive(Clone, Debug)]
 pub(crate) struct PossibleState {
     pub(crate) job: Job,
+    /// The earliest time in the window at which the job can be in this state.
     pub(crate) from: Nanos,
-    /// Whether an unanswered reserve is needed for it.
+    /// Whether the state requires an unseen reserve to have taken the job.
     pub(crate) uses_unseen_reserve: bool,
 }
 
-/// What the model knows of the whole run.
+/// The rules and the facts about the run that stay the same during one search.
 #[derive(Clone, Debug)]
 pub(crate) struct ModelContext<'a> {
     run: &'a Run,
     pub(crate) rules: Rules,
+    /// How early a timer may fire.
     pub(crate) early: Nanos,
+    /// How late a timer may fire, in addition to stalls of the log.
     late: Nanos,
     stalls: GroupStalls<'a>,
-    /// Since when a session may be over.
+    /// For each session, the earliest time at which it may have ended.
     pub(crate) alive_until: &'a HashMap<u64, Nanos>,
-    /// Whether every bound is to be as narrow as the order found so far makes it. Else states that
-    /// differ only by bounds are one, and counts of a job are not looked at.
+    /// Whether timer bounds are narrowed by the order so far, and reserves and timeouts are counted. Only the per-job
+    /// search does this. Without it, more states are equal, which keeps a tube's search small.
     pub(crate) exact: bool,
 }
 
@@ -134,7 +141,7 @@ impl<'a> ModelContext<'a> {
         self.alive_until.get(&session).copied().unwrap_or(0)
     }
 
-    /// From when to when something is due that was set going for `time` within `window`.
+    /// Returns the earliest and the latest expiry of a timer that was started within `window` and runs for `duration`.
     fn expiry_bounds(&self, window: TimeWindow, duration: Nanos) -> (Nanos, Nanos) {
         let (from, to) = if self.exact {
             (window.from, window.to)
@@ -145,7 +152,7 @@ impl<'a> ModelContext<'a> {
         (from, self.latest_expiry(to.saturating_add(duration)))
     }
 
-    /// When what is due at `moment` at the latest is surely over.
+    /// Returns the time by which a timer with this deadline has certainly fired.
     pub(super) fn latest_expiry(&self, deadline: Nanos) -> Nanos {
         self.stalls.postpone(deadline).saturating_add(self.late)
     }
@@ -163,7 +170,6 @@ impl Job {
         kicks: CountRange { min: 0, max: 0 },
     };
 
-    /// A new job.
     pub(crate) fn put(
         priority: u32,
         delay: u32,
@@ -178,7 +184,7 @@ impl Job {
         job
     }
 
-    /// Ready, or delayed.
+    /// Makes the job ready, or delayed if `delay` is not zero.
     fn enqueue(&mut self, delay: u32, window: TimeWindow, context: &ModelContext<'_>) {
         self.delay = delay;
         self.phase = if delay == 0 {
@@ -189,8 +195,10 @@ impl Job {
         };
     }
 
-    /// All that it can be within `window` without anybody doing anything to it. The likelier first.
-    /// Whoever asks (`asks`) is there.
+    /// Returns the states that the job can be in during `window`, with the more likely ones first.
+    ///
+    /// A delay or reservation may have expired, the holder's session may have ended, or an unseen reserve may have
+    /// taken the job. The session `requester` is sending the current operation, so it has not ended.
     pub(crate) fn possible_states(
         &self,
         params: &JobParams,
@@ -281,7 +289,7 @@ impl Job {
                 .iter()
                 .find(|candidate| candidate.job.phase == Phase::Ready)
         {
-            // It may have begun long before anybody could notice.
+            // The unseen reservation may have begun at any earlier time.
             let reserve_window = TimeWindow {
                 from: 0,
                 to: window.to,
@@ -299,7 +307,7 @@ impl Job {
         states
     }
 
-    /// Whether it is ready at `now` whatever happened by itself.
+    /// Whether the job is ready at `now`, or has a delay or reservation that has certainly expired.
     pub(crate) fn is_certainly_ready(&self, now: Nanos, context: &ModelContext<'_>) -> bool {
         match self.phase {
             Phase::Ready => true,
@@ -313,7 +321,7 @@ impl Job {
         }
     }
 
-    /// When it is ready at the latest, if that is only a matter of time.
+    /// Returns the latest expiry of the job's delay or reservation, if it has one.
     pub(crate) fn latest_ready_time(&self) -> Option<Nanos> {
         match self.phase {
             Phase::Delayed { until, .. } | Phase::Reserved { until, .. } => Some(until),
@@ -321,7 +329,7 @@ impl Job {
         }
     }
 
-    /// What it is once its time is surely over.
+    /// Returns the job as it is after its delay or reservation has expired.
     pub(crate) fn after_expiry(&self, context: &ModelContext<'_>) -> Self {
         let mut job = self.clone();
         if let Phase::Reserved { holder, until, .. } = self.phase {
@@ -334,7 +342,7 @@ impl Job {
         job
     }
 
-    /// A hold begins.
+    /// Starts a reservation for `holder`.
     pub(crate) fn reserve(
         &mut self,
         holder: u64,
@@ -348,7 +356,8 @@ impl Job {
             from,
             until,
         };
-        // Of whom nobody knows, the cluster may know that nobody was told: then it doesn't count.
+        // An unseen reservation raises only the maximum, because the cluster may revoke it without counting it (design
+        // 7.9).
         let is_counted = holder != UNKNOWN_SESSION;
         self.reserves
             .increment(is_counted && context.exact, context.exact);
@@ -365,7 +374,7 @@ impl Job {
             if holder != session && context.run.may_take_over(holder, session, window.from, window.to))
     }
 
-    /// Whether `session` may settle it.
+    /// Whether `session` may release, bury or touch the job, or delete it while it is reserved.
     pub(crate) fn may_be_settled_by(
         &self,
         session: u64,
@@ -408,7 +417,7 @@ impl Job {
         self.phase = Phase::Ready;
     }
 
-    /// It may have been kicked while it was delayed.
+    /// Records that a kick may have moved this job. If it is delayed, it may now become ready at any time.
     pub(crate) fn maybe_kick(&mut self) {
         if let Phase::Delayed { from, .. } = &mut self.phase {
             *from = 0;
@@ -416,7 +425,7 @@ impl Job {
         }
     }
 
-    /// Starts the hold's time again.
+    /// Restarts the TTR, with `holder` as the holder of the reservation.
     pub(crate) fn touch(
         &mut self,
         holder: u64,
@@ -432,7 +441,7 @@ impl Job {
         };
     }
 
-    /// For telling states apart: the places of buried jobs are told apart by their order.
+    /// Returns the job in the form that is hashed. The tube hashes the relative order of buried jobs separately.
     pub(crate) fn without_burial_order(&self) -> Self {
         let mut job = self.clone();
         if let Phase::Buried { burial_order } = &mut job.phase {
@@ -441,8 +450,10 @@ impl Job {
         job
     }
 
-    /// Whether `seen` tells of this job; what was uncertain is known then. The number of unanswered
-    /// reserves, of `spare`, that must have taken it unseen.
+    /// Checks a `stats-job` reply against the job, and narrows the job's counters to the reported values.
+    ///
+    /// Returns how many unseen reserves are needed to explain the counters. Returns `None` if the reply does not match,
+    /// or needs more than `spare_reserves`.
     pub(crate) fn observe_stats(
         &mut self,
         stats: &JobStats,
@@ -494,7 +505,8 @@ impl Job {
         if self.releases != stats.releases || self.buries != stats.buries {
             return None;
         }
-        // What nobody was told of may be taken back, and counts for nothing then.
+        // Keep the old minimum. The reported count may include an unseen reservation, which no longer counts once it is
+        // revoked.
         let reserves_min = self.reserves.min;
         let unseen_reserves = self.reserves.observe(stats.reserves, spare_reserves)?;
         self.reserves.min = reserves_min;

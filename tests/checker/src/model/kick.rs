@@ -1,10 +1,13 @@
+//! The model of the `kick` command.
+
 use super::{
     Phase, TimeWindow,
     tube::{Outcomes, Tube, non_empty_or},
 };
 
 impl Tube<'_> {
-    /// `kick`: buried jobs in the order of their burial, or else delayed ones.
+    /// Kicks up to `bound` buried jobs in the order of their burial or, if none is buried, delayed jobs. `count` is the
+    /// number in the reply, if known.
     pub(super) fn kick(&self, bound: u32, count: Option<u32>, window: TimeWindow) -> Outcomes {
         if bound == 0 {
             return Ok(vec![self.unchanged()]);
@@ -48,7 +51,7 @@ impl Tube<'_> {
                 job.kick();
                 change.last_kick.jobs.push(*index);
             } else if count != Some(0) {
-                // Which ones depends on moments that nobody knows exactly.
+                // Which jobs were kicked depends on their exact deadlines, which are unknown.
                 job.maybe_kick();
             }
             change.jobs.push((*index, job));
@@ -56,7 +59,8 @@ impl Tube<'_> {
         Ok(vec![change])
     }
 
-    /// The tube's other jobs are not in here: any of these may have been among those kicked.
+    /// Models a kick when the search covers only some of the tube's jobs. Unless `count` is zero, each buried or
+    /// delayed job may or may not have been kicked.
     fn kick_partial(&self, count: Option<u32>, window: TimeWindow) -> Outcomes {
         let mut outcomes = vec![self.unchanged()];
         outcomes[0].last_kick.until = window.to;

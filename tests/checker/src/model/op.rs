@@ -1,6 +1,9 @@
+//! The operations of the model.
+
 use crate::history::{JobStats, TubeStats};
 
-/// What an operation does or sees, as the tube has it. Jobs are named by their place in the tube.
+/// A request combined with its reply, in the form that the model checks. A `job` is an index into the model's jobs, and
+/// a `session` is a connection ID.
 #[derive(Clone, Debug)]
 pub(crate) enum ModelOp {
     Put {
@@ -8,13 +11,13 @@ pub(crate) enum ModelOp {
         priority: u32,
         delay: u32,
     },
-    /// `RESERVED`: by a reserve if `in_turn`, else by a reserve-job.
+    /// A successful `reserve` if `in_order` is set. Otherwise a `reserve-job` that succeeded or has an unknown outcome.
     Reserve {
         job: usize,
         session: u64,
         in_order: bool,
     },
-    /// A reserve-job that got nothing.
+    /// A `reserve-job` that did not get the job.
     ReserveJobNotFound {
         job: usize,
     },
@@ -47,39 +50,42 @@ pub(crate) enum ModelOp {
         job: usize,
         succeeded: bool,
     },
-    /// `count` is `None` if nobody heard it.
+    /// A `kick`. `count` is the number in the reply, or `None` if the outcome is unknown.
     Kick {
         bound: u32,
         count: Option<u32>,
     },
-    /// `peek`.
+    /// A `peek` by job ID.
     Peek {
         job: usize,
         found: bool,
     },
+    /// A `peek-ready`, `peek-delayed` or `peek-buried`. `job` is `None` for `NOT_FOUND`.
     PeekHead {
         head: Head,
         job: Option<usize>,
     },
+    /// A `stats-job`. `stats` is `None` if the job did not exist.
     StatsJob {
         job: usize,
         stats: Option<JobStats>,
-        /// Whether everything was over then.
+        /// Whether this comes from a node's final state instead of a client's request.
         is_final: bool,
     },
     StatsTube {
         stats: TubeStats,
     },
-    /// `TIMED_OUT`.
+    /// A reserve whose `TIMED_OUT` reply proves that no job was available.
     TimedOut,
-    /// `firm` if the pause cannot have been lost together with the tube.
+    /// A `pause-tube`. `is_certain` means that it was acknowledged, and that no fault can have removed the tube and its
+    /// pause.
     Pause {
         delay: u32,
         is_certain: bool,
     },
 }
 
-/// Which end of a tube a peek looks at.
+/// The list of a tube whose first job a peek returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Head {
     Ready,
@@ -88,7 +94,7 @@ pub(crate) enum Head {
 }
 
 impl ModelOp {
-    /// The job concerned, if it is one.
+    /// Returns the index of the job that the operation names or returned, if any.
     pub(crate) fn job(&self) -> Option<usize> {
         match self {
             Self::Put { job, .. }
@@ -109,7 +115,7 @@ impl ModelOp {
         }
     }
 
-    /// Whether it leaves a mark on its job that somebody may see much later.
+    /// Whether the operation changes its job in a way that may be observed only much later, for example in a counter.
     pub(crate) fn has_lasting_effect(&self) -> bool {
         matches!(
             self,
@@ -117,7 +123,8 @@ impl ModelOp {
         )
     }
 
-    /// Whether any job of the tube can decide how it goes.
+    /// Whether the operation is a kick, a peek at a list or a `stats-tube`, whose result can depend on any job of the
+    /// tube.
     pub(crate) fn depends_on_all_jobs(&self) -> bool {
         matches!(
             self,
@@ -125,7 +132,7 @@ impl ModelOp {
         )
     }
 
-    /// Whether it looks at what is there while the run goes on.
+    /// Whether the operation is a client's read or a reserve that timed out. Final states do not count.
     pub(crate) fn is_read(&self) -> bool {
         matches!(
             self,
@@ -140,7 +147,7 @@ impl ModelOp {
         )
     }
 
-    /// Whether it was to change something and did not.
+    /// Whether the operation tried to change a job and got `NOT_FOUND`.
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(
             self,

@@ -1,3 +1,5 @@
+//! The model of the reads that depend on a whole tube: `peek-ready`, `peek-delayed`, `peek-buried` and `stats-tube`.
+
 use super::{
     Head, Phase, Rule, TimeWindow,
     tube::{Outcomes, Tube},
@@ -5,7 +7,8 @@ use super::{
 use crate::history::TubeStats;
 
 impl Tube<'_> {
-    /// A peek at one end of the tube.
+    /// Checks a peek that returned the job `index`, or `NOT_FOUND` if that is `None`. The order of delayed jobs is not
+    /// checked.
     pub(super) fn peek_head(
         &self,
         head: Head,
@@ -72,12 +75,12 @@ impl Tube<'_> {
         }
     }
 
-    /// Whether a job is still delayed whatever happened by itself.
+    /// Whether the job's delay cannot have expired by the end of `window`.
     pub(super) fn is_certainly_delayed(&self, index: usize, window: TimeWindow) -> bool {
         matches!(self.jobs[index].phase, Phase::Delayed { from, .. } if from > window.to)
     }
 
-    /// `stats-tube`: each count within what can be there, and together as many as there are.
+    /// Checks a `stats-tube` reply. The count of each state must lie within its possible range, and so must their sum.
     pub(super) fn stats_tube(&self, reported: &TubeStats, window: TimeWindow) -> Outcomes {
         let unchanged = Ok(vec![self.unchanged()]);
         if self.is_single_job || !self.context.rules.contains(Rule::TubeCounters) {

@@ -1,47 +1,50 @@
+//! The rules of the model, and the invariant that each one enforces.
+
 use crate::Invariant;
 
-/// One thing that the model insists on. When a history has no order, the rule whose dropping gives
-/// it one names what was broken.
+/// One constraint of the model. If a history has no valid order, the rule whose removal allows one identifies the
+/// violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// Looks are of the present.
+    /// A read returns the current state.
     FreshReads,
-    /// What `stats-job` counts is what happened.
+    /// The counters of `stats-job` match the job's operations.
     JobCounters,
-    /// Only the holder settles a job.
+    /// Only the holder of a reservation can settle or touch the job.
     HolderOnly,
-    /// A hold lasts its TTR; dropped, half of it will do.
+    /// A reservation lasts for its whole TTR. Without this rule, half of the TTR is enough.
     TtrNotEarly,
-    /// A hold does not last longer than its TTR.
+    /// A reservation does not outlast its TTR.
     TtrNotLate,
-    /// A delay is waited for.
+    /// A delayed job does not become ready before its delay has elapsed.
     DelayNotEarly,
-    /// A delay ends.
+    /// A delayed job becomes ready once its delay has elapsed.
     DelayNotLate,
-    /// A held job is not given to anybody else.
+    /// A reserved job is not delivered to another client.
     SingleReservation,
-    /// A hold lasts at all.
+    /// A reservation has a minimum duration. Without this rule, it may end at any time.
     ReservationLasts,
-    /// Refusals are of the present.
+    /// A `NOT_FOUND` reply to a write reflects the current state.
     FreshNotFound,
-    /// What is gone stays away.
+    /// A deleted job does not reappear.
     StaysDeleted,
-    /// What is there stays there.
+    /// A job exists until it is deleted.
     NoLoss,
-    /// The first by (priority, id) is delivered.
+    /// A reserve gets the ready job with the smallest (priority, ID).
     DeliveryOrder,
-    /// `TIMED_OUT` means that nothing is ready.
+    /// `TIMED_OUT` means that no job is ready, or that the tube is paused.
     EmptyOnTimeout,
-    /// `peek-ready` and the like show the first.
+    /// `peek-ready` and `peek-buried` return the first job of their list, and a peek at a list returns `NOT_FOUND` only
+    /// if it is empty.
     PeekOrder,
-    /// A paused tube delivers nothing.
+    /// A paused tube delivers no job to a reserve.
     Pauses,
-    /// `stats-tube` counts what is there.
+    /// The counters of `stats-tube` match the tube's jobs.
     TubeCounters,
 }
 
 impl Rule {
-    /// For one job, in the order in which they are dropped.
+    /// The rules to disable, one at a time and in this order, to diagnose a job that is not linearizable.
     pub(crate) const JOB_RULES: [Self; 12] = [
         Self::JobCounters,
         Self::DelayNotEarly,
@@ -57,7 +60,8 @@ impl Rule {
         Self::NoLoss,
     ];
 
-    /// For a tube whose jobs are sound one by one.
+    /// The rules to disable, one at a time and in this order, to diagnose a tube that is not linearizable although its
+    /// jobs are.
     pub(crate) const TUBE_RULES: [Self; 5] = [
         Self::PeekOrder,
         Self::TubeCounters,
@@ -66,7 +70,7 @@ impl Rule {
         Self::Pauses,
     ];
 
-    /// What is broken if this rule is.
+    /// Returns the invariant that a violation of this rule is reported under.
     pub(crate) fn invariant(self) -> Invariant {
         match self {
             Self::FreshReads | Self::FreshNotFound | Self::PeekOrder | Self::EmptyOnTimeout => {
@@ -83,7 +87,7 @@ impl Rule {
         }
     }
 
-    /// What happened then, in words.
+    /// Describes a violation of this rule, for a finding.
     pub(crate) fn violation_text(self) -> &'static str {
         match self {
             Self::FreshReads => "an answer shows a state that was over, or never was",
@@ -109,20 +113,17 @@ impl Rule {
     }
 }
 
-/// The rules that are in force.
+/// The set of enabled rules, with one bit per [`Rule`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules(u32);
 
 impl Rules {
-    /// All of them.
     pub(crate) const ALL: Self = Self(u32::MAX);
 
-    /// Without one.
     pub(crate) fn without(self, rule: Rule) -> Self {
         Self(self.0 & !(1 << rule as u32))
     }
 
-    /// Whether a rule is in force.
     pub(crate) fn contains(self, rule: Rule) -> bool {
         self.0 & (1 << rule as u32) != 0
     }

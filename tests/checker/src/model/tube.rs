@@ -1,3 +1,8 @@
+//! The model of a tube. It computes the possible outcomes of an operation, and applies and undoes them for the search.
+//!
+//! Jobs are identified by their index in the model. The hash of the state is updated incrementally, so that the search
+//! can recognize a state that it has visited.
+
 use std::{
     collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher},
@@ -10,7 +15,8 @@ use super::{
 };
 use crate::history::{Nanos, SECOND};
 
-/// One way in which an operation can have gone.
+/// One possible outcome of an operation: the new states of the jobs that it changes, and the new values of the tube's
+/// other fields.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Change {
     pub(super) jobs: Vec<(usize, Job)>,
@@ -20,8 +26,10 @@ pub(crate) struct Change {
     pub(super) last_kick: LastKick,
 }
 
-/// Jobs of the kick that was placed last, and when that was at the latest. Each is offered to those
-/// who wait before the next is kicked, so that a wait may get the first of them and not the best.
+/// The jobs that the latest kick made ready, and the latest time of that kick.
+///
+/// A kick offers each job to blocked reserves before it moves the next one. Such a reserve may therefore get the first
+/// job that was kicked instead of the best one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LastKick {
     pub(super) jobs: Vec<usize>,
@@ -30,49 +38,58 @@ pub(super) struct LastKick {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub(super) struct Pause {
-    /// Surely paused before.
+    /// The tube is certainly paused before this time.
     earliest_end: Nanos,
-    /// Perhaps paused until.
+    /// The tube may be paused until this time.
     latest_end: Nanos,
 }
 
 impl Change {
-    /// The jobs that it changes.
+    /// Returns the indexes of the changed jobs.
     pub(crate) fn jobs(&self) -> impl Iterator<Item = usize> + '_ {
         self.jobs.iter().map(|(job, _)| *job)
     }
 }
 
-/// How to take a change back.
+/// The previous values that [`Tube::undo`] restores.
 #[derive(Debug)]
 pub(crate) struct Undo(Change);
 
-/// A tube, or a part of it that holds a single job.
+/// The state of a tube, or of the subset of its jobs that one search covers.
 #[derive(Clone, Debug)]
 pub(crate) struct Tube<'a> {
     pub(super) context: ModelContext<'a>,
     pub(super) params: &'a [JobParams],
-    /// Moments of unanswered reserves that may have taken something here, ascending.
+    /// The invocation times, in ascending order, of the reserves that may have taken a job without their client
+    /// learning of it.
     pub(super) unseen_reserves: &'a [Nanos],
-    /// Moments of puts whose jobs nobody ever saw, ascending.
+    /// The invocation times, in ascending order, of the puts that may have created a job that no client saw.
     pub(super) unseen_puts: &'a [Nanos],
-    /// Whether order among jobs is of no interest.
+    /// Whether this is a per-job search, which skips the checks that compare jobs with each other.
     pub(super) is_single_job: bool,
-    /// How many jobs the tube has, those that are not in here included.
+    /// The number of jobs in the whole tube. It exceeds the length of `jobs` if the model covers only a subset of a
+    /// tube.
     pub(super) tube_job_count: usize,
     pub(super) jobs: Vec<Job>,
+    /// The ready jobs as (priority, ID, index), in delivery order.
     pub(super) ready: BTreeSet<(u32, u64, usize)>,
+    /// The delayed and reserved jobs as (latest expiry, index).
     pub(super) timers: BTreeSet<(Nanos, usize)>,
+    /// The buried jobs as (burial order, index).
     pub(super) buried: BTreeSet<(u64, usize)>,
     pub(super) delayed: BTreeSet<usize>,
     pub(super) reserved: BTreeSet<usize>,
+    /// How many of `unseen_reserves` the order so far has needed to explain a reply.
     pub(super) unseen_reserves_used: u32,
     pub(super) pause: Pause,
+    /// A counter that increases with each step, and orders the buried jobs.
     pub(super) next_burial_order: u64,
     pub(super) last_kick: LastKick,
+    /// The incremental hash of `jobs` and of the order of the buried ones.
     pub(super) hash: u128,
 }
 
+/// The possible outcomes of an operation or, if there are none, the indexes of the jobs that conflict with it.
 pub(super) type Outcomes = Result<Vec<Change>, Vec<usize>>;
 
 impl<'a> Tube<'a> {
@@ -105,13 +122,13 @@ impl<'a> Tube<'a> {
         }
     }
 
-    /// Tells this state from any other.
+    /// Returns a hash of the model's state, for the search's cache of visited configurations.
     pub(crate) fn hash(&self) -> u128 {
         let other_fields = hash_of(&(self.unseen_reserves_used, self.pause, &self.last_kick));
         self.hash ^ other_fields
     }
 
-    /// What time alone has done by `now`, whatever else happened.
+    /// Returns the change that makes ready the jobs whose delay or reservation has certainly expired before `now`.
     pub(crate) fn expired_timers(&self, now: Nanos) -> Change {
         let mut change = self.unchanged();
         change.last_kick.clone_from(&self.last_kick);
@@ -158,6 +175,7 @@ impl<'a> Tube<'a> {
         }
     }
 
+    /// Replaces a job, updates the sets and the hash, and returns the job's previous state.
     fn set_job(&mut self, index: usize, after: Job) -> Job {
         let before = std::mem::replace(&mut self.jobs[index], after);
         for (job, is_insert) in [(&before, false), (&self.jobs[index], true)] {
@@ -171,7 +189,8 @@ impl<'a> Tube<'a> {
                     is_insert,
                 ),
                 Phase::Buried { burial_order } => {
-                    // Who lies beside whom says in which order they lie.
+                    // Hash the pairs of neighbors, so that the hash depends on the order of the buried jobs but not on
+                    // their absolute numbers.
                     let key = (burial_order, index);
                     let before = self
                         .buried
@@ -196,7 +215,7 @@ impl<'a> Tube<'a> {
         before
     }
 
-    /// All ways in which `act` can happen within `window`; else the jobs that stand against it.
+    /// Returns the possible outcomes of `op` within `window`, or the jobs that make it impossible.
     pub(crate) fn outcomes(&self, op: &ModelOp, window: TimeWindow) -> Outcomes {
         if (!self.context.rules.contains(Rule::FreshReads) && op.is_read())
             || (!self.context.rules.contains(Rule::FreshNotFound) && op.is_not_found())
@@ -365,7 +384,7 @@ impl<'a> Tube<'a> {
         change
     }
 
-    /// Unanswered reserves that may have happened by then and explain nothing yet.
+    /// Returns how many unseen reserves were invoked by the end of `window` and have not been used yet.
     pub(super) fn spare_unseen_reserves(&self, window: TimeWindow) -> u32 {
         let invoked = self
             .unseen_reserves
@@ -391,8 +410,8 @@ impl<'a> Tube<'a> {
         )
     }
 
-    /// For every state that the job may be in: what `act` makes of it and how many unanswered
-    /// reserves that needs, or `None` if it cannot be.
+    /// Applies `effect` to each possible state of the job, and returns the outcomes. `effect` returns how many more
+    /// unseen reserves it needs, or `None` if the operation is impossible in that state.
     pub(super) fn map_states(
         &self,
         index: usize,
@@ -402,6 +421,8 @@ impl<'a> Tube<'a> {
         self.map_states_for(index, None, window, |job, _| effect(job))
     }
 
+    /// Like [`Self::map_states`], for an operation of the session `requester`. `effect` also gets the part of `window`
+    /// in which the state is possible.
     fn map_states_for(
         &self,
         index: usize,
@@ -488,8 +509,8 @@ impl<'a> Tube<'a> {
         Ok(outcomes)
     }
 
-    /// That nothing is ready, or nothing better: what is must have been taken by reserves that were
-    /// never answered.
+    /// Requires that no ready job sorts before `sort_key` or, if that is `None`, that no job is ready. The jobs in
+    /// `exempt` are ignored. Each other such job must have been taken by an unseen reserve.
     pub(super) fn require_none_better(
         &self,
         sort_key: Option<(u32, u64)>,
@@ -550,7 +571,7 @@ pub(super) fn non_empty_or(
     }
 }
 
-/// Two fixed 64-bit hashes side by side: enough that two states are never taken for one.
+/// Returns a 128-bit hash made of two salted 64-bit hashes, so that a collision between states is negligible.
 fn hash_of(value: &impl Hash) -> u128 {
     let half = |salt: u64| {
         let mut hasher = DefaultHasher::new();

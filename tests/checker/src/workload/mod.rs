@@ -1,5 +1,6 @@
-//! The seeded script that every instrument plays: what each client does next, given what it was
-//! told. Pure: whoever plays it brings sockets and clocks, real or simulated.
+//! Generates workloads from a seed. A [`Script`] chooses a client's next step from the replies that it has received.
+//!
+//! This module does no I/O. The caller provides sockets and clocks, which may be real or simulated.
 
 mod probe_client;
 mod profile;
@@ -11,7 +12,7 @@ pub use script::{Script, Step};
 
 use probe_client::ProbeClient;
 
-/// The whole script. The same seed and profile give the same script.
+/// The scripts of all beanstalkd clients of a run. The same seed, profile and replies produce the same steps.
 #[derive(Clone, Debug)]
 pub struct Workload {
     seed: u64,
@@ -19,23 +20,21 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// The script of a seed.
     pub fn new(seed: u64, profile: Profile) -> Self {
         Self { seed, profile }
     }
 
-    /// How many clients play it.
+    /// Returns the number of clients, including probe clients.
     pub fn clients(&self) -> u32 {
         let probe_tubes = self.profile.probe_tubes.as_ref();
         self.profile.clients + probe_tubes.map_or(0, |_| ProbeClient::CLIENTS)
     }
 
-    /// What it is about.
     pub fn profile(&self) -> &Profile {
         &self.profile
     }
 
-    /// One client's part.
+    /// Returns the script of the client with this number. Probe clients are numbered after the ordinary ones.
     pub fn script(&self, client: u32) -> Script {
         Script::new(self.seed, &self.profile, client)
     }

@@ -1,29 +1,35 @@
+//! Probe clients, which each repeat one simple pattern on the [`ProbeTubes`].
+//!
+//! In a busy random workload, workers rarely block, hold jobs only briefly, and rarely have a predictable reply. Probe
+//! clients create those situations, so that the checker can test the guarantees of a sharded cluster.
+
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
 use super::Step;
 use crate::history::{Body, Call, ProbeTubes, Reply};
 
-/// How long who waits waits, in seconds: past the time after which he looks again by himself.
+/// The timeout of a waiter's reserve. It exceeds the five seconds after which the router polls the groups without a
+/// notification.
 const RESERVE_TIMEOUT: Seconds = Seconds(6);
 
-/// How long a job is a worker's.
+/// The TTR of the probe clients' jobs.
 const TTR: Seconds = Seconds(8);
 
-/// Of all jobs here.
+/// The priority of the probe clients' jobs.
 const PRIORITY: Priority = Priority(1);
 
-/// What one client does all the time. In a busy workload workers hardly ever wait, keep no job for long, and
-/// rarely know what they must find; these do.
+/// The pattern that a probe client repeats.
 #[derive(Clone, Debug)]
 enum Role {
-    /// Puts a job whenever there is none.
+    /// Picks a tube at random, and puts a job if it has no ready or reserved one.
     Producer,
-    /// Waits for one and deletes it.
+    /// Blocks in a reserve, and deletes the job that it gets.
     Waiter,
-    /// Puts one job into the first tube, and takes it and gives it back: it is there whenever he asks.
+    /// Puts a job into its first tube, then repeatedly reserves and releases it. Its reserves should therefore not time
+    /// out.
     Poller,
-    /// Keeps a job for a while.
+    /// Puts and reserves a job, keeps the reservation alive for a while, and then deletes the job.
     SlowWorker,
 }
 
@@ -35,14 +41,15 @@ pub(super) struct ProbeClient {
     number: u32,
     puts: u64,
     reserved: Option<JobId>,
-    /// What is done with a job before it is deleted.
+    /// The number of touches and kicks that a slow worker sends before it deletes its job.
     steps_left: u32,
+    /// The tube that a producer checks and puts into next.
     next_tube: Option<TubeName>,
     just_slept: bool,
 }
 
 impl ProbeClient {
-    /// How many play, if there are such tubes.
+    /// The number of probe clients in a workload that has probe tubes.
     pub(super) const CLIENTS: u32 = 12;
 
     pub(super) fn new(seed: u64, probe_tubes: &ProbeTubes, number: u32) -> Self {
@@ -97,7 +104,7 @@ impl ProbeClient {
             self.next_tube = Some(self.random_tube());
             return self.sleep(300);
         };
-        // However slow the machine is, there are moments without a job.
+        // Put only into an empty tube, so that the waiters block at times even on a slow machine.
         match last_reply {
             Some(Reply::TubeStats(stats)) if stats.ready + stats.reserved > 0 => {
                 self.producer_step(None)
@@ -152,7 +159,8 @@ impl ProbeClient {
         self.steps_left = steps_left;
         Step::Request(match steps_left % 2 {
             0 => Call::Touch { job },
-            // Whichever group answers: so his connection lives, and the job is his.
+            // An acknowledged kick in any group proves to the checker that the session is alive, and so still holds its
+            // job.
             _ => Call::Kick {
                 tube: self.random_tube(),
                 bound: 1,

@@ -1,35 +1,36 @@
+//! The named parameter sets of the beanstalkd workload.
+
 use trellis_types::TubeName;
 
 use crate::history::ProbeTubes;
 
-/// What a workload is made of.
+/// The parameters of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// Its name.
     pub name: String,
-    /// Clients that play at the same time.
+    /// The number of concurrent clients, not counting probe clients.
     pub clients: u32,
-    /// Tubes that they share.
+    /// The number of tubes that those clients share.
     pub tubes: u32,
-    /// Longest pause between an answer and the next question, in milliseconds.
+    /// The maximum pause between a reply and the client's next request.
     pub think_time_ms: u32,
-    /// Largest priority of a job; few, so that order and id both matter.
+    /// The largest priority value of a job. It is small, so that ties are common and IDs affect the order too.
     pub priority_max: u32,
-    /// Largest delay of a job, in seconds.
+    /// The maximum delay of a job.
     pub delay_seconds: u32,
-    /// Shortest and longest TTR, in seconds.
+    /// The minimum and maximum TTR of a job.
     pub ttr_seconds: (u32, u32),
-    /// Longest body, in bytes.
+    /// The maximum length of a job's body.
     pub body_bytes: u32,
-    /// Out of a thousand questions, so many are a pause of a tube.
+    /// How many of 1,000 requests are `pause-tube`, on average.
     pub pauses_permille: u32,
-    /// Out of a thousand steps, so many are an orderly reconnect.
+    /// How many of 1,000 steps, not counting sleeps, are an orderly reconnect, on average.
     pub reconnects_permille: u32,
-    /// Further tubes, and who uses them.
+    /// The tubes of the probe clients. The workload has probe clients only if this is set.
     pub probe_tubes: Option<ProbeTubes>,
 }
 
-/// A name that is no profile.
+/// No profile has the requested name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the profile is {found:?}; allowed are {allowed}")]
 pub struct UnknownProfileError {
@@ -38,15 +39,16 @@ pub struct UnknownProfileError {
 }
 
 impl Profile {
-    /// All there are.
+    /// The names that [`Profile::named`] accepts.
     pub const NAMES: [&'static str; 5] = ["mixed", "busy", "crowded", "timers", "bodies"];
 
-    /// A profile by its name: `mixed` is a little of everything, `busy` leaves out rests, `crowded` is `busy` with more
-    /// clients, `timers` is about delays, TTRs and pauses, `bodies` about size.
+    /// Returns the profile with this name:
     ///
-    /// # Errors
-    ///
-    /// [`BadProfile`] lists the names.
+    /// - `mixed` has a little of everything.
+    /// - `busy` has more clients and tubes, and shorter pauses between requests.
+    /// - `crowded` is `busy` with still more clients and tubes.
+    /// - `timers` stresses delays, TTRs and tube pauses.
+    /// - `bodies` uses large bodies.
     pub fn named(name: &str) -> Result<Self, UnknownProfileError> {
         let mixed = Self {
             name: name.to_owned(),
@@ -96,13 +98,13 @@ impl Profile {
         }
     }
 
-    /// The name of tube `n`, counted round.
+    /// Returns the name of tube `n`, modulo the number of tubes.
     pub fn tube(&self, n: u32) -> TubeName {
         let name = format!("tube-{}", n % self.tubes.max(1));
         TubeName::parse(name.as_bytes()).unwrap_or_else(|_| TubeName::default_tube())
     }
 
-    /// All tubes.
+    /// Returns the shared tubes and the probe tubes.
     pub fn all_tubes(&self) -> Vec<TubeName> {
         let numbered = (0..self.tubes.max(1)).map(|n| self.tube(n));
         let probe_tubes = self.probe_tubes.iter().flat_map(ProbeTubes::tubes);

@@ -1,7 +1,7 @@
-//! The managed workload: a seeded sequence of scenarios, each on queues of its own.
+//! The managed workload: a seeded sequence of scenarios, each with its own queues.
 //!
-//! Short-lived queues keep the checker strict. An unknown outcome or a purge adds uncertainty to one scenario and not to
-//! the rest of the run.
+//! Short-lived queues keep the checker strict. An unknown outcome or a purge adds uncertainty to one scenario and not
+//! to the rest of the run.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::{Deserialize, Serialize};
@@ -10,23 +10,23 @@ use serde::{Deserialize, Serialize};
 pub const QUEUE_PREFIX: &str = "managed-";
 /// The initial processing timeout of every queue, and the TTR of every put, in seconds.
 pub const TIMEOUT_S: u32 = 4;
-/// The timeout after [`Operation::Settings`], and of pulls that ask for their own, in seconds.
+/// The processing timeout after [`Operation::Settings`], and of pulls that request their own, in seconds.
 pub const LONG_TIMEOUT_S: u32 = 8;
 
-/// The life of one queue, from creation to deletion.
+/// The plan for one managed queue, from its creation to its deletion.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scenario {
-    /// The name of the main queue.
+    /// The name of the main queue. A scenario may also create a source queue and a dead-letter queue.
     pub queue: String,
-    /// The initial consumers: workers of any kinds, or one webhook.
+    /// The initial consumers: one to three workers of any kind, or one webhook.
     pub consumers: Vec<Consumer>,
-    /// Whether consumers start only after the operation, so that it meets a backlog.
+    /// Whether consumers start only after the operator's action, so that it applies to a backlog.
     pub backlog: bool,
     /// The queue's `max_retries`.
     pub max_retries: u32,
     /// The queue's `retry_delay_s`.
     pub retry_delay_s: u32,
-    /// What happens after the last retry.
+    /// What happens to a message after its last retry.
     pub exhausted: Exhausted,
     /// The queue's `per_key.ordered`.
     pub ordered: bool,
@@ -38,7 +38,7 @@ pub struct Scenario {
     pub retention_s: Option<u32>,
     /// The messages in the order of sending. A message's number is its index.
     pub messages: Vec<Message>,
-    /// What the operator does after the first half of the messages was sent.
+    /// What the operator does after the first half of the messages has been sent.
     pub operation: Option<Operation>,
     /// Whether the webhook has `outage_grace_s` 0, so that every failure counts.
     pub no_grace: bool,
@@ -49,30 +49,27 @@ pub struct Scenario {
     pub capacity: Option<u32>,
 }
 
-/// How messages are received.
+/// The way in which a consumer receives messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consumer {
     /// `reserve` over the beanstalkd protocol.
     Beanstalk,
-    /// HTTP pulls.
+    /// A worker that pulls messages over HTTP and holds a lease on each.
     Lease,
-    /// Batches over a WebSocket.
+    /// A worker that receives batches over a WebSocket.
     Batch,
-    /// A webhook.
     Webhook,
-    /// A webhook with a different URL.
+    /// A webhook with a second URL, which replaces the initial consumers.
     OtherWebhook,
 }
 
 /// What happens to a message after its last retry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exhausted {
-    /// It is dropped.
     #[default]
     Drop,
-    /// It is buried.
     Bury,
-    /// It moves to a dead-letter queue.
+    /// The message moves to a dead-letter queue.
     DeadLetter,
 }
 
@@ -89,41 +86,38 @@ pub enum Operation {
     Delete,
     /// Raises the timeout to [`LONG_TIMEOUT_S`], allows one more retry and toggles `fair`.
     Settings,
-    /// Replaces the consumers with this one.
+    /// Replaces the initial consumers with the given one.
     Replace(Consumer),
 }
 
 /// A period in which the webhook receiver accepts nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outage {
-    /// Its start, in milliseconds after the receiver was set up.
+    /// The start of the outage, measured from when the receiver was set up.
     pub start_ms: u64,
-    /// Its length.
     pub length_ms: u64,
-    /// The response. Without one, connections are refused from the beginning.
+    /// The HTTP status of the receiver's responses. With `None`, the receiver refuses connections, and the outage
+    /// starts at once.
     pub status: Option<u16>,
 }
 
-/// One message and how consumers treat it.
+/// The plan for one message: how it is sent and how consumers treat it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Message {
-    /// How it is sent.
     pub route: Route,
-    /// Its key.
+    /// The number of the message's key, which determines its message group.
     pub key: Option<u32>,
-    /// Its priority.
     pub priority: u32,
-    /// Its delay.
     pub delay_s: u32,
-    /// How long the producer waits before sending it.
+    /// How long the producer waits before sending the message.
     pub pause_ms: u64,
-    /// How long a consumer works on it.
+    /// How long a consumer works on the message.
     pub work_ms: u64,
-    /// Whether a lease holder extends its lease and works for longer than [`TIMEOUT_S`].
+    /// Whether a consumer with a lease extends it and works for longer than [`TIMEOUT_S`].
     pub slow: bool,
-    /// The outcomes of its first deliveries. Later deliveries are acknowledged.
+    /// The consumer's actions for the message's first deliveries. Later deliveries are acknowledged.
     pub script: Vec<Action>,
-    /// Whether every delivery fails.
+    /// Whether every delivery of the message fails.
     pub poison: bool,
 }
 
@@ -133,13 +127,13 @@ pub enum Route {
     /// An HTTP send with an idempotency key.
     #[default]
     Http,
-    /// A beanstalkd put.
+    /// A beanstalkd `put`.
     Put,
     /// A one-time schedule.
     Schedule,
     /// An HTTP send to the source queue of [`Operation::Move`].
     Source,
-    /// An import of a message that was delivered before.
+    /// An import of a message that already has delivery attempts.
     Import,
     /// An import of a dead letter, which [`Operation::Redrive`] brings back.
     ImportDead,
@@ -148,26 +142,25 @@ pub enum Route {
 /// What a consumer does with a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
-    /// Reports success.
+    /// The consumer reports success.
     Ack,
-    /// Reports a failure.
+    /// The consumer reports a failure.
     Fail,
-    /// Returns the message without a failure.
+    /// The consumer returns the message without a failure.
     Release,
-    /// Declares the message dead.
+    /// The consumer declares the message dead.
     Reject,
-    /// Lets the delivery time out.
+    /// The consumer lets the delivery time out.
     Abandon,
-    /// Drops its connection.
+    /// The consumer drops its connection.
     Crash,
-    /// Responds with 429, 502, 503 or 504 during an outage.
+    /// The webhook receiver responds with 429, 502, 503 or 504 during an outage.
     Unavailable,
-    /// Responds with 429 for lack of capacity, while other requests succeed.
+    /// The webhook receiver responds with 429 because it is at its capacity, while other requests succeed.
     Throttle,
 }
 
 impl Consumer {
-    /// Whether the cluster pushes messages to it.
     pub fn is_webhook(self) -> bool {
         matches!(self, Self::Webhook | Self::OtherWebhook)
     }
@@ -178,7 +171,8 @@ fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
 }
 
 impl Scenario {
-    /// The scenario with this number in a run with this seed. It uses only features of this feature level.
+    /// Generates scenario `number` of the run with this seed. The scenario uses only features that are available at the
+    /// feature level `level`.
     pub fn generate(seed: u64, number: u32, groups: usize, level: u32) -> Self {
         use Consumer::{Batch, Beanstalk, Lease, OtherWebhook, Webhook};
         let random = &mut StdRng::seed_from_u64(seed.rotate_left(32) ^ u64::from(number));
@@ -288,7 +282,8 @@ impl Scenario {
         }
     }
 
-    /// The exact body of a message. Puts and imports have surrounding whitespace, which a JSON round trip would lose.
+    /// Returns the exact body of a message. For [`Route::Put`] and [`Route::Import`] it has surrounding whitespace,
+    /// which a JSON round trip would lose.
     pub fn body(&self, message: usize) -> String {
         let json = format!(r#"{{"m":{message},"q":"{}"}}"#, self.queue);
         match self.messages.get(message).map(|message| message.route) {
@@ -297,7 +292,7 @@ impl Scenario {
         }
     }
 
-    /// The message that a body names.
+    /// Returns the number of the message that `body` identifies, or `None` if the body is not from this scenario.
     pub fn message_of(&self, body: &str) -> Option<usize> {
         let body: serde_json::Value = serde_json::from_str(body).ok()?;
         let number = usize::try_from(body["m"].as_u64()?).ok()?;

@@ -1,3 +1,5 @@
+//! The random behavior of one beanstalkd client.
+
 use std::collections::{BTreeMap, VecDeque};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -6,24 +8,24 @@ use trellis_types::{GroupId, JobId, Priority, Seconds, TubeName};
 use super::{Profile, probe_client::ProbeClient};
 use crate::history::{Body, Call, Reply};
 
-/// What a client is to do next.
+/// The next thing that a client must do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// To ask this, having first made its connection use or watch the tubes that are named.
+    /// Send this request, after using or watching the tubes that it names.
     Request(Call),
-    /// To do nothing for so many milliseconds.
+    /// Wait for this many milliseconds.
     Sleep(u32),
-    /// To close its connection in good order and open another, perhaps to another node.
+    /// Close the connection normally and open a new one, possibly to another node.
     Reconnect,
 }
 
-/// Ids that a client remembers having seen.
+/// The number of recently seen job IDs that a client keeps as targets for its requests.
 const RECENT_JOBS_MAX: usize = 16;
 
-/// Jobs that a client holds at most.
+/// A client that holds this many jobs reserves no more until it has settled one.
 const RESERVED_JOBS_MAX: usize = 3;
 
-/// One client's part of a workload.
+/// Generates the steps of one client.
 #[derive(Debug)]
 pub struct Script {
     random: StdRng,
@@ -32,11 +34,11 @@ pub struct Script {
     puts: u64,
     reserved: Vec<JobId>,
     recent_jobs: VecDeque<JobId>,
-    /// Of each group: ids are compared inside a group only.
+    /// The highest job ID seen in each group. IDs of different groups are not comparable.
     newest: BTreeMap<GroupId, JobId>,
     pending_call: Option<Call>,
     just_slept: bool,
-    /// All that this client does, if it is one of those.
+    /// If set, this client is a probe client, which then chooses all steps.
     probe_client: Option<ProbeClient>,
 }
 
@@ -59,8 +61,8 @@ impl Script {
         }
     }
 
-    /// The next step, after `last` was the answer to what was asked before; `None` at the beginning
-    /// and after anything but a question.
+    /// Returns the next step. `last_reply` is the reply to the previous step, or `None` if that was not a request or
+    /// got no reply.
     pub fn next(&mut self, last_reply: Option<&Reply>) -> Step {
         if let Some(probe_client) = &mut self.probe_client {
             return probe_client.next(last_reply);
@@ -83,7 +85,8 @@ impl Script {
         Step::Request(call)
     }
 
-    /// The connection is gone. Like a real worker, the client goes on to settle its jobs on the next one.
+    /// Records that the connection was lost. Like a real worker, an ordinary client goes on to settle its jobs on the
+    /// next connection.
     pub fn on_connection_lost(&mut self) {
         if let Some(probe_client) = &mut self.probe_client {
             probe_client.on_connection_lost();
@@ -122,7 +125,7 @@ impl Script {
         self.random.random_range(0..1_000) < permille
     }
 
-    /// The tube that this client mostly puts into and takes from.
+    /// Picks a tube: usually the one assigned to this client, and sometimes another.
     fn pick_tube(&mut self) -> TubeName {
         let base = self.client;
         let offset = if self.with_probability(150) {
@@ -146,7 +149,7 @@ impl Script {
         {
             return self.settle();
         }
-        // A third of the clients mostly puts, the others mostly take.
+        // One client in three mostly puts jobs, and the others mostly reserve them.
         let put_permille = if self.client.is_multiple_of(3) {
             550
         } else {
@@ -209,7 +212,7 @@ impl Script {
         }
     }
 
-    /// What a worker does with a job.
+    /// Picks a reserved job and a command for it, which is usually `delete`.
     fn settle(&mut self) -> Call {
         let index = self.random.random_range(0..self.reserved.len());
         let job = self.reserved[index];
@@ -229,7 +232,8 @@ impl Script {
         }
     }
 
-    /// A job of anybody: one seen, or one whose id is near.
+    /// Picks a job that may belong to any client: a recently seen one, or an ID near the newest. Returns `None` if the
+    /// client has seen no job yet.
     fn pick_job(&mut self) -> Option<JobId> {
         let newest = *self.newest.get(&self.recent_jobs.back()?.group())?;
         if self.with_probability(500) && !self.recent_jobs.is_empty() {
@@ -240,6 +244,7 @@ impl Script {
         Some(JobId(self.random.random_range(oldest..=newest.0 + 2)))
     }
 
+    /// Picks a read, a kick, or a write to a job that this client probably does not hold.
     fn inspect_or_interfere(&mut self) -> Call {
         let tube = self.pick_tube();
         let Some(job) = self.pick_job() else {

@@ -1,4 +1,5 @@
-//! Ids, bodies, time, nodes, the end; and runs that prove nothing.
+//! Tests the checks of IDs, bodies, cluster time, nodes and the final state, and the handling of inconclusive and
+//! malformed histories.
 
 use trellis_checker::{
     HistoryError,
@@ -17,7 +18,7 @@ fn a_duplicate_id_is_detected() {
         .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
         .op(1, 30, 40, put("b", 1, 0, 10), inserted(1))
         .assert_violates(I7);
-    // Also after the first of them is gone.
+    // Reusing the ID of a deleted job is a violation too.
     let mut fixture = Fixture::new();
     fixture
         .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
@@ -40,7 +41,7 @@ fn a_decreasing_id_is_detected() {
         fixture
     };
     puts(30).assert_violates(I7);
-    // At the same time, either may be first.
+    // Overlapping puts may commit in either order.
     puts(15).assert_passes();
 }
 
@@ -122,7 +123,7 @@ fn cluster_time_that_runs_backward_or_ahead_is_detected() {
     aged(0).assert_violates(I12);
     aged(3).assert_passes();
 
-    // Only a restart of all nodes at once lets time catch up, and only a little.
+    // Cluster time may jump ahead only after all nodes were down at once, and only by a little.
     let restarted = |age, second_killed| {
         let mut fixture = aged(age);
         for (node, killed) in [("n1", 500), ("n2", second_killed)] {
@@ -191,7 +192,7 @@ fn a_write_acknowledged_after_a_disk_failure_is_detected() {
     };
     requested_at(5_000, put("b", 1, 0, 10), inserted(2)).assert_violates(I19);
     requested_at(9_500, put("b", 1, 0, 10), inserted(2)).assert_passes();
-    // An answer that was under way, a read, and a refusal are no breach.
+    // A write just after the failure, a read and a refusal are not violations.
     requested_at(1_100, put("b", 1, 0, 10), inserted(2)).assert_passes();
     requested_at(5_000, peek(1), found(1, "a")).assert_passes();
     requested_at(5_000, put("b", 1, 0, 10), Reply::Draining).assert_passes();
@@ -291,7 +292,7 @@ fn a_finding_lists_only_the_relevant_operations() {
         finding.words,
         "at 0.100000s: job 1 [a] of tube t: it came back after it had been deleted"
     );
-    // Neither the other job nor the look is told: they have nothing to do with it.
+    // The excerpt omits the other job's put and the peek, which are not needed to show the violation.
     assert_eq!(
         finding.slice,
         [

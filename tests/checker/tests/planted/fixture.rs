@@ -1,4 +1,4 @@
-//! Short histories, told line by line. Times are milliseconds.
+//! Builds short histories for tests. Times are in milliseconds.
 
 use trellis_checker::{
     HistoryError, Verdict, check,
@@ -9,7 +9,7 @@ use trellis_checker::{
 };
 use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName};
 
-/// A history under way. Connections 1, 2 and 3 are to the nodes n1, n2 and n3.
+/// A history under construction. Connections 1, 2 and 3 are open to the nodes n1, n2 and n3.
 pub(crate) struct Fixture {
     records: Vec<Record>,
     last_op: u64,
@@ -85,7 +85,7 @@ pub(crate) fn found(job: u64, key: &str) -> Reply {
     }
 }
 
-/// What `stats-job` says of a job that was put with priority 1, no delay and TTR 10.
+/// Returns the `stats-job` reply for a job in tube `t` with priority 1, no delay and a TTR of 10 seconds.
 pub(crate) fn stats(
     job: u64,
     state: JobState,
@@ -173,7 +173,7 @@ impl Fixture {
         }
     }
 
-    /// `connection` asks at `from` and is told at `to`.
+    /// Adds a request that `connection` sends at `from`, and its reply at `to`.
     pub(crate) fn op(
         &mut self,
         connection: u64,
@@ -191,12 +191,12 @@ impl Fixture {
         self
     }
 
-    /// `connection` asks at `from`, and nobody ever hears what came of it.
+    /// Adds a request with an unknown outcome, which the client abandons after 10 ms.
     pub(crate) fn unknown_op(&mut self, connection: u64, from: u64, call: Call) -> &mut Self {
         self.abandoned_op(connection, from, from + 10, call)
     }
 
-    /// `connection` asks at `from`, and gives up at `to`.
+    /// Adds a request with an unknown outcome, which the client sends at `from` and abandons at `to`.
     pub(crate) fn abandoned_op(
         &mut self,
         connection: u64,
@@ -234,7 +234,8 @@ impl Fixture {
         self
     }
 
-    /// The server closes a connection at `lost`, and the client has its next one at `again`.
+    /// Records that the server closes `connection` at `lost_at`, and that its client opens `next_connection` at
+    /// `reopened_at`.
     pub(crate) fn reconnected(
         &mut self,
         connection: u64,
@@ -256,6 +257,7 @@ impl Fixture {
         self
     }
 
+    /// Records a fault of node n1 between `from` and `to`.
     pub(crate) fn fault(&mut self, from: u64, to: u64) -> &mut Self {
         for (t, stage) in [(from, FaultStage::Begin), (to, FaultStage::End)] {
             self.records.push(Record::Nemesis {
@@ -313,7 +315,7 @@ impl Fixture {
         self
     }
 
-    /// Node `node` holds exactly `jobs` at the end.
+    /// Records that `node` has exactly `jobs` at the end, with matching tube counters.
     pub(crate) fn final_state(&mut self, node: &str, at: u64, jobs: Vec<JobStats>) -> &mut Self {
         let count = |state| jobs.iter().filter(|job| job.state == state).count() as u64;
         let counts = tube_stats(
@@ -355,7 +357,7 @@ impl Fixture {
         self
     }
 
-    /// The last final state is also of another group's ids.
+    /// Makes the final state that was just added also cover another group's job IDs up to `last`.
     pub(crate) fn also_covers(&mut self, last: JobId) -> &mut Self {
         if let Some(Record::Final(state)) = self.records.last_mut() {
             state.others_up_to.push(last);
@@ -364,7 +366,7 @@ impl Fixture {
     }
 
     pub(crate) fn verdict(&self) -> Verdict {
-        // As an instrument would have written and somebody read it.
+        // Serialize and parse the records, so that the history format is tested too.
         let lines: Vec<String> = self
             .records
             .iter()
@@ -375,7 +377,7 @@ impl Fixture {
         check(read.map(|record| record.expect("it can be read"))).expect("a history")
     }
 
-    /// Why it is no history.
+    /// Returns the error for a history that is expected to be malformed.
     pub(crate) fn error(&self) -> HistoryError {
         check(self.records.clone()).expect_err("the history is unexpectedly well-formed")
     }
@@ -386,7 +388,7 @@ impl Fixture {
         assert!(verdict.passed(), "{verdict}");
     }
 
-    /// It is refused, for this reason alone or before all others, and the slice shows something.
+    /// Asserts that the earliest finding is a violation of `invariant`.
     #[track_caller]
     pub(crate) fn assert_violates(&self, invariant: trellis_checker::Invariant) {
         let verdict = self.verdict();

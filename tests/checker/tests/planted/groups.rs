@@ -1,4 +1,5 @@
-//! Two groups share their tubes: n1 is one and has the tube t, n2 and n3 are the other and have the tube u.
+//! Tests the checks of a sharded cluster. Group 0 consists of n1 and owns the tube `t`. Group 1 consists of n2 and n3
+//! and owns `u`. Both have owned the tube `moves`.
 
 use trellis_checker::{
     Invariant::*,
@@ -8,7 +9,7 @@ use trellis_types::{JobId, Priority, Seconds};
 
 use crate::fixture::*;
 
-/// The first id of the second group.
+/// The first job ID of group 1 (design 17.1).
 const GROUP_1_FIRST_ID: u64 = (1 << 44) | 1;
 
 fn two_groups() -> Fixture {
@@ -20,7 +21,8 @@ fn two_groups() -> Fixture {
     let mut fixture = Fixture::new();
     let header = fixture.header();
     header.groups = vec![group(&["n1"], "t"), group(&["n2", "n3"], "u")];
-    // As of real processes.
+    // Use the setting of tests with real processes, where a blocked reserve in one group may time out despite a ready
+    // job.
     header.bounds.firm_waits = false;
     fixture
 }
@@ -62,7 +64,7 @@ fn ids_increase_within_a_group_and_identify_it() {
     puts(("t", 4)).assert_violates(I7);
     puts(("u", GROUP_1_FIRST_ID + 4)).assert_violates(I7);
     puts(("u", 6)).assert_violates(G7);
-    // A tube that was placed elsewhere has had jobs in both.
+    // A tube that was moved may have jobs in either group.
     puts(("moves", 6)).assert_passes();
     puts(("moves", GROUP_1_FIRST_ID + 6)).assert_passes();
 }
@@ -108,7 +110,7 @@ fn a_timeout_across_groups_requires_all_tubes_to_be_empty() {
     };
     timed_out(&["t"]).assert_passes();
     timed_out(&["t", "u"]).assert_violates(I17);
-    // In one group a wait may have been passed over because its node was not heard.
+    // A blocked reserve in a single group may have been skipped because its node was suspended.
     timed_out(&["u"]).assert_passes();
 }
 
@@ -161,7 +163,7 @@ fn only_a_stall_of_its_own_group_excuses_a_late_timer() {
         let mut fixture = two_groups();
         fixture
             .op(2, 10, 20, delayed.clone(), inserted(GROUP_1_FIRST_ID))
-            // Somebody waits for his answer until long after the delay.
+            // This put stalls its group's log until long after the delay has elapsed.
             .op(3, 900, 5_000, put_in(name, "b", 1), inserted(job))
             .op(
                 1,
@@ -193,7 +195,7 @@ fn a_reserve_across_groups_gets_a_ready_job_promptly() {
     };
     reserved_at(2_000).assert_passes();
     reserved_at(8_000).assert_violates(G5);
-    // His own node was in trouble.
+    // A fault of the client's own node excuses the delay.
     reserved_at(8_000).fault(500, 600).assert_passes();
 }
 
@@ -201,7 +203,7 @@ fn a_reserve_across_groups_gets_a_ready_job_promptly() {
 fn a_failed_group_delays_only_operations_that_involve_it() {
     let refused = |connection: u64, name: &str| {
         let mut fixture = two_groups();
-        // Of n1, which is the first group.
+        // The fault affects n1, which is group 0.
         fixture.fault(100, 9_000).op(
             connection,
             200,

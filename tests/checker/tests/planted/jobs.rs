@@ -1,5 +1,5 @@
-//! One job: lost, back again, held twice, held too short or too long, settled by a stranger, looked
-//! at too late.
+//! Tests the checks on a single job: loss, reappearance, double reservations, wrong timers, changes by a former holder,
+//! stale reads and wrong counters.
 
 use trellis_checker::{
     Invariant::*,
@@ -21,7 +21,7 @@ fn a_lost_job_is_detected() {
     put_only()
         .final_state("n1", 900, vec![stats(1, JobState::Ready, 0, 0, 0)])
         .assert_passes();
-    // Whoever deleted it without having been told may have deleted it.
+    // A delete with an unknown outcome may have removed the job.
     put_only()
         .unknown_op(2, 100, delete(1))
         .final_state("n1", 900, vec![])
@@ -56,7 +56,7 @@ fn a_put_with_unknown_outcome_may_or_may_not_take_effect() {
         .op(2, 520, 530, delete(7), Reply::Deleted)
         .final_state("n1", 900, vec![])
         .assert_passes();
-    // Once it has been seen it must not be lost.
+    // Once a client has seen the job, it must not be lost.
     put_only()
         .op(2, 500, 510, reserve(0), reserved(7, "a"))
         .op(2, 520, 530, release(7, 1, 0), Reply::Released)
@@ -81,7 +81,7 @@ fn a_deleted_job_that_reappears_is_detected() {
     deleted()
         .final_state("n1", 900, vec![stats(1, JobState::Ready, 0, 0, 1)])
         .assert_violates(I2);
-    // An answer under way at the same time proves nothing.
+    // A peek that overlaps the delete may still find the job.
     let mut fixture = Fixture::new();
     fixture
         .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
@@ -100,7 +100,7 @@ fn a_double_reservation_is_detected() {
         .op(2, 200, 210, touch(1), Reply::Touched)
         .op(3, 300, 310, delete(1), Reply::Deleted)
         .assert_violates(I3);
-    // The first one says nothing any more: it was robbed all the same.
+    // This is a violation even if the first holder never refers to the job again.
     let mut fixture = Fixture::new();
     fixture
         .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
@@ -108,7 +108,7 @@ fn a_double_reservation_is_detected() {
         .op(3, 100, 110, reserve(0), reserved(1, "a"))
         .op(2, 200, 210, put("b", 1, 0, 10), inserted(2))
         .assert_violates(I3);
-    // Given back in between, or its holder gone, it may go to the next.
+    // The job may be reserved again after its holder has released it or disconnected.
     let mut fixture = Fixture::new();
     fixture
         .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
@@ -133,7 +133,7 @@ fn a_reservation_that_ends_early_is_detected() {
     };
     reserved_again_at(1_400).assert_violates(I5);
     reserved_again_at(2_050).assert_passes();
-    // A hold that its holder loses at once.
+    // The holder loses its reservation almost at once.
     let mut fixture = Fixture::new();
     fixture
         .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
@@ -250,14 +250,14 @@ fn a_stale_read_is_detected() {
         .op(3, 200, 210, stats_job(1), ready)
         .op(2, 300, 310, delete(1), Reply::Deleted)
         .assert_violates(I17);
-    // While the put is under way, both are true.
+    // While the put is in flight, a peek may miss the job and a later one may find it.
     let mut fixture = Fixture::new();
     fixture
         .op(1, 10, 40, put("a", 1, 0, 10), inserted(1))
         .op(2, 20, 30, peek(1), Reply::NotFound)
         .op(2, 35, 45, peek(1), found(1, "a"))
         .assert_passes();
-    // But not one after the other, the wrong way round.
+    // A peek must not miss the job after an earlier peek has found it.
     let mut fixture = Fixture::new();
     fixture
         .op(1, 10, 60, put("a", 1, 0, 10), inserted(1))
@@ -279,7 +279,7 @@ fn a_wrong_job_counter_is_detected() {
     };
     counted(2).assert_violates(I10);
     counted(1).assert_passes();
-    // A reserve that nobody heard of explains one more: it had it, and went.
+    // A reserve with an unknown outcome explains the extra count: it may have held the job until its session ended.
     let mut fixture = Fixture::new();
     fixture
         .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))

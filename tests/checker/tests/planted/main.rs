@@ -1,5 +1,5 @@
-//! Each promise broken once, in as few lines as it takes; and beside it the history that looks
-//! alike and is sound.
+//! Tests the checker with short histories. They violate each invariant, and most come with a similar history that must
+//! pass.
 
 mod conditions;
 mod fixture;

@@ -1,5 +1,4 @@
-//! The log stands still for longer than a change of leaders takes: what falls due meanwhile is late,
-//! and is seen so by whoever is answered before the log has moved again.
+//! Tests that the checker excuses a late timer for as long as the log was stalled, and no longer.
 
 use trellis_checker::{
     Invariant::{self, *},
@@ -9,18 +8,18 @@ use trellis_types::Seconds;
 
 use crate::fixture::*;
 
-/// What goes on from 900 to 3,300, while job 1 falls due at 1,020.
+/// What other clients do from 900 ms to about 3,300 ms. The timer under test is due at 1,020 ms.
 #[derive(Clone, Copy, Debug)]
 enum Activity {
-    /// One asks in vain, the next is answered when the log moves again, at 3,300.
+    /// One write gets no reply, and the next completes only at 3,300 ms.
     Stalled,
-    /// One is cut off, connects to a node that does not answer, and asks at last.
+    /// A client loses its connection and cannot send its next write until 3,100 ms.
     Reconnecting,
-    /// Nobody asks for anything.
+    /// No client sends a write until 3,310 ms.
     Idle,
-    /// One asks in vain, others are served.
+    /// One write gets no reply, but another client's write completes after the timer is due.
     OthersServed,
-    /// One asks in vain for a while.
+    /// One write gets no reply for 200 ms, and the clients are then idle.
     BriefStall,
 }
 
@@ -45,7 +44,8 @@ impl Activity {
     }
 }
 
-/// Job 1 is made to fall due, something goes on, and at 3,200 somebody sees it undone.
+/// Asserts that a timer that is still pending at 3,200 ms violates `invariant` unless the log was stalled until then.
+/// `setup` starts the timer, and `observe` returns a request and a reply that show it as pending.
 fn assert_only_a_stall_excuses(
     setup: impl Fn(&mut Fixture),
     observe: impl Fn() -> (Call, Reply),
@@ -65,7 +65,7 @@ fn assert_only_a_stall_excuses(
     for activity in [Activity::Idle, Activity::OthersServed, Activity::BriefStall] {
         observed_at(3_200, activity).assert_violates(invariant);
     }
-    // Nor for ever after it.
+    // A stall does not excuse a timer that is still pending well after the stall has ended.
     observed_at(4_100, Activity::Stalled).assert_violates(invariant);
     observed_at(4_100, Activity::Reconnecting).assert_violates(invariant);
 }
@@ -134,7 +134,7 @@ fn a_stall_may_leave_a_due_job_counted_as_delayed() {
         move || (call.clone(), Reply::TubeStats(counts.clone()))
     };
     assert_only_a_stall_excuses(put_delayed_job, counting(0, 1), I10);
-    // It excuses nothing else: a job is somewhere.
+    // A stall does not excuse a job that is missing from all counters.
     let mut fixture = Fixture::new();
     put_delayed_job(&mut fixture);
     Activity::Stalled.record(&mut fixture);

@@ -1,4 +1,4 @@
-//! A tube: order, emptiness, heads, pauses, counts.
+//! Tests the checks on a whole tube: delivery order, timeouts, peeks, pauses and counters.
 
 use trellis_checker::{
     Invariant::*,
@@ -49,7 +49,7 @@ fn delivery_out_of_id_order_is_detected() {
 
 #[test]
 fn a_priority_inversion_among_delayed_jobs_is_detected() {
-    // Only the search sees this: nobody was told since when each of them is ready.
+    // Only the linearizability search detects this, because no reply shows when either job became ready.
     let reserved_in_order = |first: (u64, &str), second: (u64, &str)| {
         let mut fixture = Fixture::new();
         fixture
@@ -82,9 +82,9 @@ fn a_bury_with_unknown_outcome_may_precede_or_follow_another() {
         fixture.op(2, 1_500, 1_510, buried, found(still_buried, key));
         fixture
     };
-    // It was, so it was kicked first.
+    // If the unknown bury took effect first, job 1 was kicked.
     kicked((1, "a"), 2).assert_passes();
-    // It was behind the other one: then that one was kicked first.
+    // If it took effect after the other bury, job 2 was kicked.
     kicked((2, "b"), 1).assert_passes();
     kicked((2, "b"), 2).assert_violates(I17);
 }
@@ -164,7 +164,7 @@ fn a_timeout_despite_a_ready_job_requires_a_fault() {
         fixture
     };
     waited(false).assert_violates(I17);
-    // A node that was away is passed over.
+    // During a fault, the node may have been suspended, so that its blocked reserve was skipped.
     waited(true).assert_passes();
 }
 
@@ -219,7 +219,8 @@ fn wrong_tube_counters_are_detected() {
     counted(1, 1).assert_passes();
 }
 
-/// What a silent node was given no client was told of: it is held for a moment, and goes to somebody else.
+/// During a fault, a job may be reserved for a blocked client that never receives it. The reservation is then revoked,
+/// and the job goes to another client.
 #[test]
 fn an_unseen_reservation_requires_a_fault() {
     let waiting = |has_fault: bool| {
@@ -244,7 +245,7 @@ fn an_unseen_reservation_requires_a_fault() {
     waiting(false).assert_violates(I10);
 }
 
-/// And then that reservation counts no more.
+/// Once an unseen reservation is revoked, `stats-job` no longer counts it (design 7.9).
 #[test]
 fn an_unseen_reservation_is_counted_only_while_it_lasts() {
     let reserved_once = || Reply::JobStats(stats(1, JobState::Reserved, 0, 9, 1));

@@ -1,3 +1,5 @@
+//! Connects the recording clients of `trellis_testkit` to the simulated network and clock.
+
 use std::{
     cell::Cell,
     io,
@@ -21,10 +23,10 @@ use super::{
     webhooks::Receivers,
 };
 
-/// What all clients share.
+/// The workload, the history recorder and the other state that all clients share.
 pub(super) type ClientContext = recording::RunContext<ClientHost>;
 
-/// The clients' machine.
+/// The simulated host on which all clients and webhook receivers run.
 pub(super) struct ClientHost {
     net: Net,
     nodes: Vec<String>,
@@ -41,7 +43,7 @@ impl ClientHost {
     }
 }
 
-/// Clients of so many nodes.
+/// Creates the context for the clients of `node_count` nodes. Their history is written to `out`.
 pub(super) fn client_context(
     node_count: usize,
     net: &Net,
@@ -60,7 +62,7 @@ pub(super) fn client_context(
 }
 
 thread_local! {
-    /// The last moment that was told, so that no two are alike.
+    /// The latest timestamp returned by `now`, which keeps timestamps unique.
     static LAST_TIMESTAMP: Cell<Nanos> = const { Cell::new(0) };
 }
 
@@ -84,7 +86,8 @@ impl Environment for ClientHost {
             + Duration::from_millis(WALL_START_MS.unsigned_abs() + self.net.now())
     }
 
-    /// The world's clock, and within a millisecond one after the other.
+    /// Returns the simulated time. Calls within the same millisecond are one nanosecond apart, so the history preserves
+    /// their order.
     fn now(&self) -> Nanos {
         let now = SECOND + self.net.now() * 1_000_000;
         let now = now.max(LAST_TIMESTAMP.get() + 1);

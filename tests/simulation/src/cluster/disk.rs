@@ -1,3 +1,5 @@
+//! The simulated disk usage that drives a node's snapshots, log purges and disk space checks.
+
 use std::{
     io,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -8,18 +10,18 @@ use trellis_consensus::testing::MemoryLog;
 use trellis_node::membership::Disk;
 use trellis_node::upkeep::DiskSpace;
 
-/// Size of the volume; what is free is told of it.
+/// The reported size of the volume.
 const TOTAL_BYTES: u64 = 1 << 40;
 
-/// As large as entries pretend to be when cluster-keeping is to be in a hurry: 300 of them call for a
-/// snapshot, and so many are kept behind one.
+/// The reported size of a log entry while snapshots are frequent. About 256 such entries reach the threshold for a
+/// snapshot.
 const LARGE_ENTRY_BYTES: u64 = 1024 * 1024;
 
-/// Entries that are kept for others behind a snapshot when cluster-keeping is in a hurry.
+/// While snapshots are frequent, the number of recent entries that a purge keeps for lagging members.
 const ENTRIES_KEPT: u64 = 20;
 
-/// What cluster-keeping is told of the storage. It counts entries, and can be made to believe that
-/// they are large, so that snapshots and purges come often.
+/// Reports the free space and the size of the log. An entry normally counts as one byte, but can be made to count as
+/// large so that snapshots and purges are frequent.
 pub(super) struct SimDisk {
     log: MemoryLog,
     free_bytes: AtomicU64,
@@ -35,12 +37,12 @@ impl SimDisk {
         }
     }
 
-    /// Whether little is kept of the log from now on.
+    /// Sets whether entries count as large and only a short tail of the log is kept.
     pub(super) fn set_frequent_snapshots(&self, enabled: bool) {
         self.frequent_snapshots.store(enabled, Ordering::Relaxed);
     }
 
-    /// Whether the volume is nearly full from now on.
+    /// Sets whether the volume is reported as nearly full. Writes still succeed.
     pub(super) fn set_full(&self, full: bool) {
         let free = if full { 1024 } else { TOTAL_BYTES / 2 };
         self.free_bytes.store(free, Ordering::Relaxed);
@@ -84,7 +86,7 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    // A difference ends a run at once: it is reported as a broken promise.
+    // Nothing needs to be stored, because the world reports any digest mismatch as a violation.
     fn quarantine(&self, _: &str) -> io::Result<()> {
         Ok(())
     }

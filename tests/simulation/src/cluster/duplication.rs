@@ -1,3 +1,8 @@
+//! Delivers some Raft messages a second time, up to three seconds late.
+//!
+//! A duplicate can arrive after newer messages, in a later term, or at a process that has restarted. TCP does not
+//! duplicate messages, but retries after broken connections do.
+
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::BoxFuture, stream, stream::BoxStream};
@@ -6,12 +11,11 @@ use trellis_consensus::{Member, Transport, TransportResult};
 use trellis_rpc::pb;
 
 thread_local! {
+    /// The random generator, and the probability of a duplicate per thousand messages.
     static DUPLICATION: RefCell<Option<(StdRng, u32)>> = const { RefCell::new(None) };
 }
 
-/// From now on, out of a thousand messages of Raft, so many are sent a second time, up to three
-/// seconds later: behind newer ones, in a later term, to a process that was started meanwhile. TCP
-/// does not do that by itself, but broken connections and tries of one's own do.
+/// Duplicates `permille` out of a thousand messages from now on, on all nodes.
 pub(super) fn set_duplication_rate(seed: u64, permille: u32) {
     DUPLICATION.set(Some((
         StdRng::seed_from_u64(seed ^ 0x7265_7065_6174),
@@ -19,7 +23,7 @@ pub(super) fn set_duplication_rate(seed: u64, permille: u32) {
     )));
 }
 
-/// How late this message comes a second time, if it does.
+/// Decides whether to duplicate a message, and returns the delay of the duplicate.
 fn duplicate_delay() -> Option<Duration> {
     DUPLICATION.with_borrow_mut(|duplication| {
         let (random, permille) = duplication.as_mut()?;
@@ -28,7 +32,7 @@ fn duplicate_delay() -> Option<Duration> {
     })
 }
 
-/// Sends some messages twice.
+/// A Raft transport that randomly duplicates appends, heartbeats and vote requests.
 pub(super) struct DuplicatingTransport(Arc<dyn Transport>);
 
 impl DuplicatingTransport {

@@ -1,62 +1,64 @@
+//! The kinds of faults, with their weights and their numbers in the fault report.
+
 use rand::{RngExt, rngs::StdRng};
 
-/// What a nemesis does.
+/// A fault that the nemesis can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
-    /// A process is killed, and started again.
+    /// A process is killed and later restarted.
     Kill,
-    /// Two processes at once.
+    /// Two processes are killed at the same time.
     KillTwo,
-    /// The power of one machine goes, and with it what was not synced; the tail may be torn.
+    /// A host loses power. Its unsynced appends are lost, except sometimes a prefix of them.
     PowerCut,
-    /// That of all.
+    /// The hosts of all initial members lose power at the same time.
     PowerCutOfAll,
-    /// A process is stopped for a while; its kernel goes on, its clock jumps.
+    /// A process is paused. Its kernel keeps accepting data, and its clock jumps when it resumes.
     Freeze,
-    /// A machine reaches no other.
+    /// A host is cut off from the initial members in both directions. Clients still reach it.
     Isolate,
-    /// Messages get through in one direction only.
+    /// The links between a host and one or all of the other initial members are cut in one direction.
     OneWay,
-    /// Two machines do not reach each other, others reach both.
+    /// Two hosts are cut off from each other, while the others reach both.
     Bridge,
-    /// Clients and a machine do not reach each other, in one direction or both.
+    /// The link between the clients and a host is cut, in one direction or both.
     ClientsCut,
-    /// Links are slow, uneven, and lose.
+    /// Links between nodes get higher latency, jitter and packet loss.
     DegradedLinks,
-    /// Syncs take long.
+    /// Each sync of a node's log is delayed.
     SlowDisk,
-    /// No sync ends for a while, perhaps for too long.
+    /// A node's syncs hang, possibly for so long that it must stop.
     HungDisk,
-    /// A sync fails: the process must stop.
+    /// A node's syncs fail, so its process must stop.
     FailedSync,
-    /// A volume is nearly full.
+    /// A node's volume is reported as nearly full.
     FullDisk,
-    /// A node restarts with so little memory that the cluster refuses to grow.
+    /// A node restarts with so little memory that the cluster may refuse new jobs.
     LowMemory,
-    /// A wall clock jumps.
+    /// A host's wall clock jumps forward.
     WallStep,
-    /// Everybody takes snapshots, and purges more than others have.
+    /// The initial members take frequent snapshots and keep little of the log, so a lagging node needs a snapshot.
     FrequentSnapshots,
-    /// Leadership is handed over.
+    /// A node is asked to transfer leadership.
     TransferLeader,
-    /// A node drains and is started again.
+    /// A node shuts down gracefully and is restarted.
     Drain,
-    /// A disk is lost; its node comes back empty under the same name.
+    /// A disk is lost, and its node returns with the same name and an empty disk.
     Wipe,
-    /// A further node joins.
+    /// An extra node joins the cluster.
     AddNode,
-    /// That node is removed, and its process must stop.
+    /// The extra node is removed from the cluster, after which its process may stop.
     RemoveNode,
-    /// A node comes back with an older disk: it must stop, and comes back empty.
+    /// A node restarts from an older copy of its disk. If it detects this and stops, it returns with an empty disk.
     StaleDisk,
-    /// A copy of a node's disk is started on another machine, while the node runs, is stopped or has
-    /// just died: the copy must stop, and nobody else.
+    /// A copy of a node's disk is started on another host, while the original is running, frozen or just killed. The
+    /// duplicate must not serve clients, and no other node may stop.
     CopiedDisk,
-    /// All disks are lost, and a new cluster is restored from a backup of that moment.
+    /// All disks are lost, and a new cluster is restored from a backup taken at that moment.
     Restore,
 }
 
-/// How often each is drawn, and its number in the list of faults.
+/// Each fault with its relative weight, its number in `docs/fault-report.md`, and its name.
 const FAULTS: [(Fault, u32, u32, &str); 25] = [
     (Fault::Kill, 10, 1, "kill"),
     (Fault::KillTwo, 2, 5, "kill two"),
@@ -86,6 +88,7 @@ const FAULTS: [(Fault, u32, u32, &str); 25] = [
 ];
 
 impl Fault {
+    /// Chooses a random fault according to the weights.
     pub(super) fn choose(random: &mut StdRng) -> Self {
         let total_weight: u32 = FAULTS.iter().map(|(_, weight, ..)| weight).sum();
         let mut remaining = random.random_range(0..total_weight);
@@ -103,7 +106,7 @@ impl Fault {
         row.map_or((0, "?"), |(_, _, number, name)| (*number, name))
     }
 
-    /// Its number in the list of faults.
+    /// Returns the fault's number in `docs/fault-report.md`.
     pub(super) fn number(self) -> u32 {
         self.number_and_name().0
     }

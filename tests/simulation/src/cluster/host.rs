@@ -1,3 +1,5 @@
+//! A simulated host: its disk and clocks, and the node process that runs on it.
+
 use std::{
     cell::{Cell, RefCell},
     net::SocketAddr,
@@ -36,10 +38,10 @@ use super::{
     socket::frontend_stream,
 };
 
-/// The wall clocks' beginning: 2026-01-01, in milliseconds since 1970.
+/// The wall clock time at the start of a run: 2026-01-01, in milliseconds since the Unix epoch.
 pub(super) const WALL_START_MS: i64 = 1_767_225_600_000;
 
-/// What lies on a node's disk, and outlives its process.
+/// A node's persistent storage, which outlives its process.
 pub(super) struct DataDir {
     pub(super) identity: Arc<MemoryIdentity>,
     pub(super) log: MemoryLog,
@@ -58,7 +60,8 @@ impl DataDir {
         }
     }
 
-    /// What a power cut leaves; the first `kept` unsynced appends have reached the disk.
+    /// Returns the directory that a restart after a crash would find. Only the first `kept_appends` unsynced appends
+    /// survive.
     pub(super) fn after_crash(&self, kept_appends: usize) -> Self {
         let log = self.log.crash_keeping(kept_appends);
         Self {
@@ -71,7 +74,7 @@ impl DataDir {
 }
 
 impl DataDir {
-    /// What somebody has who copies the volume at this moment; its node goes on.
+    /// Returns a copy of the durable contents. The original stays usable.
     pub(super) fn copy(&self) -> Self {
         let log = self.log.copy();
         Self {
@@ -82,17 +85,18 @@ impl DataDir {
         }
     }
 
-    /// As a copy of the volume has it: what is written to the folder from now on is not in it.
+    /// Gives this directory its own copy of the identity record. [`Self::after_crash`] shares the record, so later
+    /// writes to the original would show in it.
     pub(super) fn detach_identity(mut self) -> Self {
         self.identity = Arc::new(self.identity.copy());
         self
     }
 }
 
-/// A node's place: machine, disk and clocks, with or without a process.
+/// A simulated machine for one node, with or without a running process.
 pub(super) struct Host {
     pub(super) name: String,
-    /// The name of the node whose disk was copied for this place.
+    /// For a duplicate, the name of the node whose disk was copied to this host.
     pub(super) copy_of: Option<String>,
     pub(super) id: HostId,
     pub(super) dir: DataDir,
@@ -101,33 +105,36 @@ pub(super) struct Host {
     pub(super) node_lease: Duration,
     /// The job limit that the next process reports for its memory.
     pub(super) jobs_max: u64,
-    /// Millionths by which its monotonic clock is fast.
+    /// How much faster the monotonic clock runs than simulated time, in parts per million. It may be negative.
     pub(super) drift_ppm: i64,
-    /// Milliseconds by which its wall clock is ahead.
+    /// How far the wall clock is ahead of simulated time. It may be negative.
     pub(super) wall_offset_ms: Arc<AtomicI64>,
-    /// No instruction of its process is carried out.
+    /// Whether the process is paused, as by `SIGSTOP`.
     pub(super) frozen: bool,
     pub(super) process: Option<Process>,
 }
 
-/// A process.
+/// A node process. Dropping its runtime kills it.
 pub(super) struct Process {
     runtime: Runtime,
-    /// When it started, in the world's milliseconds.
+    /// The simulated time at which the process started.
     started_at_ms: u64,
     clock_start: Instant,
-    /// How far its own clock is, in milliseconds since it was born.
+    /// How far the runtime's clock has been advanced since `clock_start`.
     clock_ms: u64,
+    /// `None` while the node is booting.
     boot_result: Arc<Mutex<Option<Result<Node, BootError>>>>,
 }
 
 thread_local! {
-    /// Whose instructions are carried out, and what became of its disk.
+    /// The host whose process is being run, to which a fail-stop is attributed.
     static CURRENT_HOST: Cell<HostId> = const { Cell::new(0) };
+    /// The hosts whose processes have fail-stopped and must be killed, each with the reason.
     static FAIL_STOPS: RefCell<Vec<(HostId, String)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Called once: a process whose disk failed is heard no more from that instruction on.
+/// Replaces the process exit that follows a fatal error, such as a failed sync. The hook mutes the host at once, so
+/// that nothing more is sent before the world kills the process.
 pub(super) fn install_fail_stop_hook(net: &Net) {
     let net = net.clone();
     trellis_consensus::set_fail_stop_hook(move |reason| {
@@ -137,13 +144,13 @@ pub(super) fn install_fail_stop_hook(net: &Net) {
     });
 }
 
-/// Who has fallen since this was asked for.
+/// Returns the fail-stops since the last call.
 pub(super) fn take_fail_stops() -> Vec<(HostId, String)> {
     FAIL_STOPS.with_borrow_mut(std::mem::take)
 }
 
 impl Host {
-    /// Starts a process in it. A sentence if it can't be.
+    /// Starts a node process on this host. Fails if its runtime cannot be created.
     pub(super) fn start(&mut self, net: &Net, webhooks: Transport) -> Result<(), String> {
         let runtime = Builder::new_current_thread()
             .enable_time()
@@ -213,7 +220,7 @@ impl Host {
         }
     }
 
-    /// Carries out what its process does until the world's time `now`.
+    /// Runs the process up to the simulated time `now`, adjusted for its clock drift. Does nothing while it is frozen.
     pub(super) fn step(&mut self, now: u64) {
         if self.frozen {
             return;
@@ -236,7 +243,7 @@ impl Host {
         }
     }
 
-    /// Its process goes on after having been stopped: its clock has jumped.
+    /// Resumes a frozen process. Its clock jumps over the pause, so overdue timers fire together.
     pub(super) fn thaw(&mut self, now: u64) {
         if !std::mem::take(&mut self.frozen) {
             return;
@@ -256,7 +263,8 @@ impl Host {
         }
     }
 
-    /// Its process is gone, at once: nothing of it is carried out any more.
+    /// Kills the process. Of its unsynced log appends, only the first `kept_appends` survive. If the host stays
+    /// powered, its kernel resets the open connections.
     pub(super) fn kill(&mut self, net: &Net, stays_powered: bool, kept_appends: usize) {
         let Some(process) = self.process.take() else {
             return;
@@ -266,30 +274,30 @@ impl Host {
         drop(process);
         self.frozen = false;
         self.dir = self.dir.after_crash(kept_appends);
-        // What fell while it was torn down had fallen already.
+        // Ignore fail-stops that dropping the runtime has caused.
         FAIL_STOPS.with_borrow_mut(|fail_stops| fail_stops.retain(|(host, _)| *host != self.id));
     }
 
-    /// The node, once it has loaded its storage.
+    /// Returns the node once it has booted.
     pub(super) fn node(&self) -> Option<Node> {
         let boot_result = self.process.as_ref()?.boot_result.lock();
         boot_result.as_ref()?.as_ref().ok().cloned()
     }
 
-    /// Why its process could not start.
+    /// Returns the error if the node has failed to boot.
     pub(super) fn boot_error(&self) -> Option<String> {
         let boot_result = self.process.as_ref()?.boot_result.lock();
         Some(boot_result.as_ref()?.as_ref().err()?.to_string())
     }
 
-    /// How the node says it is.
+    /// Returns the node's status, or `None` unless it has booted.
     pub(super) fn status(&self) -> Option<Status> {
         let node = self.node()?;
         let _runtime_guard = self.process.as_ref()?.runtime.enter();
         Some(node.cluster().status())
     }
 
-    /// Whether it serves, and hears a leader.
+    /// Returns whether the process is not frozen and its health check reports it as ready.
     pub(super) fn is_ready(&self) -> bool {
         let Some((node, process)) = self.node().zip(self.process.as_ref()) else {
             return false;
@@ -298,7 +306,7 @@ impl Host {
         !self.frozen && node.cluster().health().ready
     }
 
-    /// Lets the node do something beside everything else.
+    /// Spawns a task on the node's runtime. Does nothing unless the node has booted.
     pub(super) fn spawn<F>(&self, task: impl FnOnce(Node) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -309,12 +317,12 @@ impl Host {
     }
 }
 
-/// The peer address of the node called `name`.
+/// Returns the peer address of the node called `name`.
 pub(super) fn address(name: &str) -> String {
     format!("{name}:11301")
 }
 
-/// Starts the HTTP API, webhooks and schedules.
+/// Starts the HTTP API, webhooks, schedules and SQS move tasks.
 fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
     let settings = PushSettings {
         url_policy: UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect()),
@@ -343,7 +351,7 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
         node,
         settings,
     ));
-    // The operator's `trellis outgoing resume` after a restore, repeated until it succeeds.
+    // Acts as an operator who runs `trellis outgoing resume` after a restore, and retries until it succeeds.
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(Duration::from_secs(2)).await;
@@ -354,7 +362,7 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
     });
 }
 
-/// Listens for clients while the node's doors are open.
+/// Runs the beanstalkd frontend, and keeps its port open only while the node is serving clients.
 async fn serve_beanstalk(node: Node, net: Net, host: HostId) {
     let mut serving_state = node.serving_state();
     let (streams, incoming) = tokio::sync::mpsc::unbounded_channel();

@@ -1,32 +1,34 @@
+//! The delay, loss and partition state of a simulated network link.
+
 use rand::{RngExt, rngs::StdRng};
 
 use super::net::Packet;
 
-/// One direction between two machines.
+/// The link from one host to another. The opposite direction is a separate link.
 #[derive(Default)]
 pub(super) struct Link {
     pub(super) quality: LinkQuality,
     pub(super) cut: bool,
-    /// What was sent and will be sent again when the link is mended.
+    /// The data and FIN packets that arrived while the link was cut. They are retransmitted when it is healed.
     pub(super) held: Vec<Packet>,
 }
 
-/// How long a packet takes, in milliseconds.
+/// The latency and loss rate of a link.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LinkQuality {
-    /// At least; never 0.
+    /// The minimum latency.
     pub(super) base_ms: u64,
-    /// Up to so much more, each packet by itself.
+    /// The maximum extra latency, chosen separately for each packet.
     pub(super) jitter_ms: u64,
-    /// Out of a thousand packets, so many are lost and sent again by TCP after a while.
+    /// The probability of losing a packet, per thousand. A loss appears as the delay of a TCP retransmission.
     pub(super) lost_permille: u32,
 }
 
-/// TCP's shortest time before it sends again.
+/// TCP's minimum retransmission timeout. It doubles with each further loss of a packet.
 const RETRANSMIT_TIMEOUT_MS: u64 = 200;
 
 impl Default for LinkQuality {
-    /// A quiet local network.
+    /// A healthy local network.
     fn default() -> Self {
         Self {
             base_ms: 1,
@@ -37,7 +39,7 @@ impl Default for LinkQuality {
 }
 
 impl LinkQuality {
-    /// When a packet that is sent now arrives.
+    /// Returns a random delay for one packet, including retransmissions. It is at least 1 ms.
     pub(super) fn delay_ms(&self, random: &mut StdRng) -> u64 {
         let mut delay = self.base_ms + random.random_range(0..=self.jitter_ms);
         let mut timeout = RETRANSMIT_TIMEOUT_MS;

@@ -1,32 +1,29 @@
-//! Whole nodes in simulated time: the product's own `node`, `consensus`, `beanstalk`, `http` and `push`,
-//! gRPC included, over a network, disks and clocks that are made up, on one thread. Everything follows from a
-//! seed.
+//! Deterministic simulation of a cluster. It runs the production `node`, `consensus`, `beanstalk`, `http` and `push`
+//! crates, including gRPC, on one thread. A seed determines the whole run.
 //!
-//! Each node has a runtime of its own whose time stands still; the world winds it millisecond by
-//! millisecond. So a process can be killed between two instructions (its runtime is dropped), be
-//! stopped while the others go on, and have a clock that runs fast. Only what lies below is made up:
-//! TCP (connections, in order or broken, over links that are slow, lose or are cut), the disk
-//! (`consensus::memory`: what was not synced is lost with the power), wall clocks.
+//! Each node has its own tokio runtime with a paused clock, and the `World` advances all of them by one millisecond at
+//! a time. A process can therefore be killed between two steps (its runtime is dropped), be frozen while the others
+//! continue, or have a clock that drifts. Only the lowest layers are simulated: TCP connections over links that delay,
+//! lose or block packets, disks that lose unsynced data in a crash (`trellis_consensus::testing`), and wall clocks.
 //!
-//! Clients speak the protocol over connections of the same network; what they ask and hear is
-//! recorded in simulated time, and the checker decides. Then the faults stop, and everything must
-//! become well and drain.
+//! Clients use the same network and record their requests and replies in a history, while the nemesis injects faults.
+//! After the faults end, the cluster must recover and drain all jobs, and the history must pass the checker.
 //!
-//! Sources of chance, and how each is closed:
+//! Each source of nondeterminism is controlled:
 //!
-//! | source | closed by |
+//! | Source | Control |
 //! | --- | --- |
-//! | when messages arrive, what breaks when, what clients ask | generators seeded by the seed |
-//! | time | tokio's, paused; the product reads no other monotonic clock (`node::now`) |
-//! | wall clocks | `node::WallClock`; what the system's tells stands still (`chance/chance.c`) |
-//! | threads | there is one; what may block is done in place (`consensus::work_in_place`) |
-//! | election time-outs, the cluster's id (`rand`) | `getrandom` tells what follows from the seed (`chance/chance.c`) |
-//! | `tokio::select!`, the order in which a `watch` wakes | the same: tokio draws its seed from it |
-//! | the order of hash maps | the same: the standard library draws its keys from it |
-//! | what a process has done before | one seed is one process |
+//! | Packet delays, faults, client requests | Generators derived from the seed |
+//! | Monotonic time | Nodes read only tokio's paused clock |
+//! | Wall clocks | Nodes read `WallClock`, and `chance/chance.c` freezes the system's clocks |
+//! | Threads | There is only one, and blocking work runs inline (`run_blocking_inline`) |
+//! | Election timeouts and the cluster ID (`rand`) | `chance/chance.c` derives the output of `getrandom` from the seed |
+//! | `tokio::select!` and the wake order of `watch` | tokio seeds its generator from `getrandom` |
+//! | Iteration order of hash maps | The standard library takes its keys from `getrandom` |
+//! | State left by earlier runs | Each seed runs in a new process |
 //!
-//! What is not simulated: the kernel's sockets and RocksDB (the chaos suite has both), threads that
-//! race, and the size of messages against a link's bandwidth.
+//! Kernel sockets, RocksDB, races between threads and bandwidth limits are not simulated. The chaos suite covers the
+//! first two.
 
 mod active_fault;
 mod clients;

@@ -1,3 +1,12 @@
+//! The nemesis, which injects random faults into the simulated cluster and repairs them.
+//!
+//! At random intervals it chooses a fault and a victim, unless three faults are already active. It skips a fault whose
+//! preconditions do not hold, for example one that could lose a majority of the disks. The start and end of each fault
+//! are recorded in the history. A fault is counted only if it took effect; a cut link, for example, must have blocked a
+//! packet.
+//!
+//! Hosts are identified by their index in `World::hosts`.
+
 use std::collections::BTreeMap;
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
@@ -15,29 +24,29 @@ use super::{
 
 mod disk_replacement;
 
-/// Milliseconds between two faults, at most.
+/// The upper bound of the random interval between two attempts to start a fault.
 const FAULT_INTERVAL_MAX_MS: u64 = 3_500;
 
-/// How long a copy of a node has for noticing that it is one, in milliseconds. Nothing else is broken
-/// meanwhile.
+/// How long a duplicate node has to detect that it is one. No new fault starts during this time.
 const DUPLICATE_GRACE_MS: u64 = 9_000;
 
-/// Breaks things, by seed, and mends them. Up to three faults are in effect at once.
+/// Injects and repairs the faults that the seed determines.
 pub(super) struct Nemesis {
     random: StdRng,
     next_fault_ms: u64,
     active_faults: Vec<ActiveFault>,
-    /// How many disks were lost.
+    /// The number of disks that were wiped or replaced by a stale copy.
     lost_disks: usize,
+    /// The host of the node that [`Fault::AddNode`] added.
     extra_host: Option<usize>,
-    /// The only cluster whose wall clock may be far off: a cold start takes the lower median of those
-    /// of a majority, and so bears one.
+    /// The only host whose wall clock may be stepped. A cold start uses the lower median of a majority's wall clocks,
+    /// so it tolerates one that is ahead.
     skewed_host: Option<usize>,
-    /// Older disks of a cluster, of a moment when its process was killed.
+    /// Copies of disks, by host index, that were taken when [`Fault::Kill`] killed the process.
     stale_disks: BTreeMap<usize, DataDir>,
-    /// Until when other faults wait for a restore to become possible.
+    /// Until this time, a planned restore is attempted and no other fault starts.
     restore_deadline_ms: u64,
-    /// How often each fault took effect.
+    /// How often each fault took effect, by its number.
     pub(super) fault_counts: BTreeMap<u32, u64>,
 }
 
@@ -58,7 +67,8 @@ impl Nemesis {
         }
     }
 
-    /// One millisecond: ends what is to end, begins what is to begin.
+    /// Ends the faults whose time is up and starts a new one if it is due. The caller runs this every simulated
+    /// millisecond.
     pub(super) fn tick(&mut self, world: &mut World) {
         let ended: Vec<_> = self
             .active_faults
@@ -77,10 +87,10 @@ impl Nemesis {
         }
     }
 
-    /// Everything is mended at once, and every cluster has a process.
+    /// Ends all active faults and makes sure that every initial member has a process.
     pub(super) fn heal_all(&mut self, world: &mut World) {
         let mut active = std::mem::take(&mut self.active_faults);
-        // An old disk is thrown away before its node could start from it once more.
+        // End stale disk faults first, so that the repair of another fault cannot restart a node from its stale disk.
         active.sort_by_key(|active| active.fault != Fault::StaleDisk);
         for active in active {
             self.end_fault(world, active);
@@ -94,7 +104,7 @@ impl Nemesis {
         }
     }
 
-    /// The cluster of a node that was added for a while.
+    /// Returns the host of the extra node, if one was added.
     pub(super) fn extra_host(&self) -> Option<usize> {
         self.extra_host
     }
@@ -105,7 +115,8 @@ impl Nemesis {
             .any(|active| active.hosts.contains(&index))
     }
 
-    /// A cluster that lives and to which nothing is being done: often the leader's.
+    /// Chooses an initial member that is running and has no active fault. If the leader qualifies, it is chosen at
+    /// least half the time.
     fn choose_victim(&mut self, world: &World) -> Option<usize> {
         let candidates: Vec<usize> = world
             .running_hosts()
@@ -130,7 +141,7 @@ impl Nemesis {
         let long_ms = self.random.random_range(1_000..9_000);
         let (hosts, duration_ms, undo) = match fault {
             Fault::Kill => {
-                // The kernel keeps what the process has written.
+                // The host keeps its power, so any prefix of the unsynced appends may survive.
                 let unsynced = world.hosts[victim].dir.log.unsynced_appends();
                 let kept_appends = self.random.random_range(0..=unsynced);
                 world.kill(victim, true, kept_appends);
@@ -163,7 +174,7 @@ impl Nemesis {
                     let kept_appends = self.choose_kept_appends(world, *index);
                     world.kill(*index, false, kept_appends);
                 }
-                // They come back one after the other; this is when the first may.
+                // Each host restarts at its own random time.
                 let mut order = members.clone();
                 for position in (1..order.len()).rev() {
                     order.swap(position, self.random.random_range(0..=position));
@@ -260,7 +271,7 @@ impl Nemesis {
                 (vec![victim], long_ms, Undo::RepairDisk)
             }
             Fault::HungDisk => {
-                // Ten seconds are a failed write.
+                // A write that hangs for ten seconds counts as failed, and the node then stops.
                 world.may_stop.insert(world.hosts[victim].id);
                 world.hosts[victim].dir.log.hold_syncs(true);
                 let duration_ms = self.random.random_range(500..13_000);
@@ -281,8 +292,9 @@ impl Nemesis {
             }
             Fault::WallStep => {
                 let victim = *self.skewed_host.get_or_insert(victim);
-                // Forward only: one that is behind wins a cold start of two, as their lower median, and
-                // time catches up in a jump at the next one. No clock of a majority could tell.
+                // Clocks step only forward. In a cold start of two nodes, a clock that is behind would be the lower
+                // median, and cluster time would jump to catch up at the next cold start. The nodes could not detect
+                // this.
                 let steps_ms = [3_600_000, 30_000, 10_000, 600_000];
                 let step = steps_ms.choose(&mut self.random).copied().unwrap_or(1);
                 world.step_wall_clock(victim, step);
@@ -307,7 +319,8 @@ impl Nemesis {
                 (vec![victim], 0, Undo::Nothing)
             }
             Fault::Drain => {
-                // What SIGTERM does; the process ends a moment later.
+                // This is the shutdown sequence after `SIGTERM`. The process is killed and restarted when the fault
+                // ends.
                 let limit = self.random.random_range(0..3_000);
                 world.hosts[victim].spawn(move |node| async move {
                     node.cluster()
@@ -365,7 +378,7 @@ impl Nemesis {
                 else {
                     return;
                 };
-                // Only while the others are there to tell it.
+                // The other nodes must be running, so that they can reveal that the disk is stale.
                 if !self.may_lose_disk(world) {
                     return;
                 }
@@ -374,7 +387,7 @@ impl Nemesis {
                 };
                 self.lost_disks += 1;
                 restart_with_stale_disk(world, index, copy);
-                // It has to stop by itself; then its disk is thrown away.
+                // The node has this long to stop by itself. If it does, its disk is then wiped.
                 (vec![index], 8_000, Undo::Start)
             }
             Fault::Restore => return self.plan_restore(world),
@@ -385,7 +398,8 @@ impl Nemesis {
                 if !self.active_faults.is_empty() || world.awaits_initial_members() || is_empty {
                     return;
                 }
-                // Whom nobody has heard for seconds has gone: then the copy may be the node, moved.
+                // Postpone other faults. If the original were unreachable for several seconds, the duplicate could
+                // legitimately take its place as a node that has moved.
                 self.next_fault_ms = world.now + DUPLICATE_GRACE_MS;
                 (
                     vec![self.start_duplicate(world, victim)],
@@ -399,6 +413,7 @@ impl Nemesis {
         self.add_active_fault(world, fault, label, hosts, ends_at_ms, undo);
     }
 
+    /// Records the start of a fault in the history, and schedules its end.
     fn add_active_fault(
         &mut self,
         world: &World,
@@ -419,8 +434,7 @@ impl Nemesis {
         });
     }
 
-    /// How many appends that were not synced a power cut leaves: usually none, sometimes some, so
-    /// that the tail is torn.
+    /// Chooses how many unsynced appends survive a power cut: usually none, and sometimes a random prefix.
     fn choose_kept_appends(&mut self, world: &World, index: usize) -> usize {
         let unsynced = world.hosts[index].dir.log.unsynced_appends();
         match self.random.random_bool(0.4) {
@@ -458,7 +472,7 @@ impl Nemesis {
                         took_effect = self.end_stale_disk(world, *index);
                     }
                     if fault == Fault::FailedSync {
-                        // One that had nothing to write may still live.
+                        // A node that had nothing to sync is still running, so the fault had no effect.
                         took_effect = world.hosts[*index].process.is_none();
                         world.kill(*index, true, 0);
                     }
@@ -488,7 +502,7 @@ impl Nemesis {
                     host.dir.log.delay_syncs(std::time::Duration::ZERO);
                     host.dir.log.hold_syncs(false);
                     host.dir.disk.set_full(false);
-                    // It may have stopped.
+                    // The node may have stopped because of a hung sync.
                     self.forbid_stop(world, *index);
                     world.start(*index);
                 }
@@ -532,7 +546,8 @@ impl Nemesis {
     }
 }
 
-/// A node reads its memory limit at startup. One that is down gets the new limit when it is started again.
+/// Sets the node's job limit, which it derives from its memory at startup, and restarts it. A node that is down gets
+/// the new limit at its next start.
 fn restart_with_memory(world: &mut World, index: usize, jobs_max: u64) {
     world.hosts[index].jobs_max = jobs_max;
     if world.hosts[index].process.is_some() {

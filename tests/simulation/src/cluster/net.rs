@@ -1,3 +1,13 @@
+//! A simulated TCP network.
+//!
+//! Each write becomes a packet, which the link delays by a random time of at least one millisecond. The bytes of a
+//! connection arrive in order, and packet loss appears only as delay. A cut link holds data until it is healed, and
+//! drops handshakes and resets. The kernel of a powered host resets the connections of a killed process, while a host
+//! without power does not respond at all.
+//!
+//! One mutex protects all state. Wakers and new sockets are handed out only after it is released, because dropping a
+//! socket locks it again.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -17,31 +27,29 @@ use super::{
 
 mod socket_ops;
 
-/// A machine: a node's, or that of all clients.
+/// Identifies the host of a node, or the one host of all clients.
 pub(super) type HostId = u32;
-/// A connection.
 pub(super) type TcpConnectionId = u64;
 
-/// Where the clients are.
+/// The host on which all clients run.
 pub(super) const CLIENT_HOST: HostId = 1_000;
 
-/// Bytes of one direction that were sent and not read: a socket's buffers.
+/// The maximum number of bytes that are sent but unread in one direction of a connection. It stands for the socket
+/// buffers.
 const WINDOW_BYTES: usize = 512 * 1024;
 
-/// What a machine listens for.
+/// A port on which a host can listen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Port {
-    /// Other nodes.
+    /// gRPC between nodes.
     Peers,
-    /// Clients.
+    /// The beanstalkd protocol.
     Clients,
-    /// Clients of the HTTP API.
+    /// The HTTP API.
     Api,
 }
 
-/// The network of all machines: connections as TCP gives them, bytes in order or none, over links
-/// that are slow, lose, or are cut. Knows the time of the world; nothing arrives earlier than in the
-/// next millisecond. Clones are the same network.
+/// A handle to the network, which also keeps the simulated time in milliseconds. Clones share the network.
 #[derive(Clone)]
 pub(super) struct Net(Arc<Mutex<NetState>>);
 
@@ -49,47 +57,50 @@ struct NetState {
     now: u64,
     random: StdRng,
     seq: u64,
+    /// The packets by arrival time. The second part of the key is `seq`, which orders simultaneous arrivals.
     in_flight: BTreeMap<(u64, u64), Packet>,
     hosts: BTreeMap<HostId, HostState>,
     names: BTreeMap<String, HostId>,
     links: BTreeMap<(HostId, HostId), Link>,
     connections: BTreeMap<TcpConnectionId, TcpConnection>,
     next_connection_id: TcpConnectionId,
-    /// Everything that was held back by a cut, so that a nemesis can tell that it did something.
+    /// The number of packets that have reached a cut link. The nemesis uses it to verify that a cut took effect.
     blocked_packets: u64,
 }
 
 #[derive(Default)]
 struct HostState {
-    /// The power is on: its kernel answers.
+    /// Whether the host has power, so that its kernel responds to packets.
     powered: bool,
-    /// Its process says nothing any more, though it may not know yet.
+    /// Whether the packets that the process sends are dropped. Set when it fail-stops or exits.
     muted: bool,
     listeners: BTreeMap<Port, mpsc::UnboundedSender<Socket>>,
 }
 
 struct TcpConnection {
     port: Port,
-    /// Told once whether the connection stands.
+    /// Receives the result of the handshake. `None` once that has been sent.
     connecting: Option<oneshot::Sender<io::Result<Socket>>>,
+    /// The socket of the host that connected, then that of the host that accepted.
     sides: [SocketState; 2],
 }
 
-/// What one end of a connection has and knows.
+/// The state of one end of a connection.
 struct SocketState {
     host: HostId,
-    /// A process holds it.
+    /// Whether a process has this socket open.
     open: bool,
-    /// It sends nothing more.
+    /// Whether this side has shut down writing.
     write_closed: bool,
     received: BytesMut,
-    /// Bytes on their way here.
+    /// The number of bytes that have been sent to this side and have not arrived.
     bytes_in_flight: usize,
-    /// When the last of them comes.
+    /// The arrival time of the latest ordered packet to this side. Later ones do not arrive before it.
     last_arrival_ms: u64,
-    /// The other side sends nothing more.
+    /// Whether the peer's FIN has arrived, so that no more data will follow.
     fin_received: bool,
     reset_received: bool,
+    /// The waiting tasks, indexed by `READ`, `WRITE`, `HUNG_UP` and `BROKEN`.
     wakers: [Option<Waker>; 4],
 }
 
@@ -98,7 +109,7 @@ const WRITE: usize = 1;
 const HUNG_UP: usize = 2;
 const BROKEN: usize = 3;
 
-/// Something on its way from one machine to another.
+/// A packet in flight from one host to another.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
     from: HostId,
@@ -107,18 +118,18 @@ pub(super) struct Packet {
     kind: PacketKind,
 }
 
+/// The content of a packet. A `usize` is the index of the side that receives it.
 #[derive(Clone, Debug)]
 enum PacketKind {
     Syn,
     SynAck,
     Refused,
-    /// For this side.
     Data(usize, Bytes),
     Fin(usize),
     Reset(usize),
 }
 
-/// What is to be done when the network is not locked any more.
+/// The wakeups and new sockets to deliver after the network's mutex is released.
 #[derive(Default)]
 struct Notifications {
     wakers: Vec<Waker>,
@@ -135,7 +146,7 @@ impl Notifications {
             waker.wake();
         }
         for (listener, connection) in self.accepted {
-            // A listener that is gone drops the connection.
+            // If the listener has been dropped, the socket is dropped too, which closes it.
             drop(listener.send(Socket::new(net.clone(), connection, 1)));
         }
         for (caller, result) in self.connected {
@@ -180,7 +191,7 @@ impl NetState {
         self.links.entry((from, to)).or_default()
     }
 
-    /// Sends something; when it arrives is a matter of the link and of chance.
+    /// Sends a packet with the link's random delay, unless the host is powered off or muted.
     fn send_from_process(
         &mut self,
         from: HostId,
@@ -206,7 +217,7 @@ impl NetState {
         let mut arrival_ms = self.now + quality.delay_ms(&mut self.random);
         let ordered_side = match kind {
             PacketKind::Data(side, _) | PacketKind::Fin(side) => Some(side),
-            // The server's first bytes must not overtake it: the client would reset the connection.
+            // The server's first bytes must not overtake the SYN-ACK, or the client would reset the connection.
             PacketKind::SynAck => Some(0),
             _ => None,
         };
@@ -242,7 +253,7 @@ impl NetState {
         } = packet.clone();
         if self.link(from, to).cut {
             self.blocked_packets += 1;
-            // What TCP sends again waits for the mending; a SYN or a reset is not sent for ever.
+            // TCP retransmits data and FINs until the link is healed. Handshake packets and resets are lost.
             if matches!(kind, PacketKind::Data(..) | PacketKind::Fin(_)) {
                 self.link(from, to).held.push(packet);
             }
@@ -310,7 +321,8 @@ impl NetState {
         }
     }
 
-    /// The processes of both sides have let go and nothing is on its way: nobody will ask again.
+    /// Removes the connections whose handshake has ended, whose sockets are both closed, and that have no data in
+    /// flight.
     fn remove_closed_connections(&mut self) {
         self.connections.retain(|_, connection| {
             connection.connecting.is_some()
@@ -323,7 +335,7 @@ impl NetState {
 }
 
 impl Net {
-    /// Nobody is there yet.
+    /// Creates a network without hosts.
     pub(super) fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(NetState {
             now: 0,
@@ -343,12 +355,12 @@ impl Net {
         self.0.lock().now
     }
 
-    /// What cuts have held back so far.
+    /// Returns the number of packets that have reached a cut link so far.
     pub(super) fn blocked_packets(&self) -> u64 {
         self.0.lock().blocked_packets
     }
 
-    /// The world's time is `now`; everything that is due by then arrives.
+    /// Advances the simulated time to `now` and delivers the packets that are due.
     pub(super) fn advance(&self, now: u64) {
         let mut notifications = Notifications::default();
         {
@@ -368,7 +380,7 @@ impl Net {
         notifications.deliver(self);
     }
 
-    /// A machine by that name is on.
+    /// Powers on and unmutes a host, and registers its name.
     pub(super) fn power_on(&self, host: HostId, name: &str) {
         let mut state = self.0.lock();
         let host_state = state.hosts.entry(host).or_default();
@@ -376,13 +388,13 @@ impl Net {
         state.names.insert(name.to_owned(), host);
     }
 
-    /// The process of a machine says nothing any more.
+    /// Drops all packets that the host's process sends from now on.
     pub(super) fn mute(&self, host: HostId) {
         self.0.lock().hosts.entry(host).or_default().muted = true;
     }
 
-    /// The process of a machine is gone. With the power on its kernel resets its connections; with
-    /// the power off nobody hears of it.
+    /// Closes the listeners and sockets of the host's process. If the host stays powered, its kernel resets the
+    /// connections. Otherwise the peers are not notified.
     pub(super) fn on_process_exit(&self, host: HostId, stays_powered: bool) {
         let mut state = self.0.lock();
         let host_state = state.hosts.entry(host).or_default();
@@ -406,7 +418,7 @@ impl Net {
         }
     }
 
-    /// Listens on a machine; what comes in is to be heard there.
+    /// Opens a port, and returns the channel of its accepted sockets.
     pub(super) fn listen(&self, host: HostId, port: Port) -> mpsc::UnboundedReceiver<Socket> {
         let (sender, receiver) = mpsc::unbounded_channel();
         let mut state = self.0.lock();
@@ -415,13 +427,13 @@ impl Net {
         receiver
     }
 
-    /// Listens no more.
+    /// Stops listening on a port. Established connections stay open.
     pub(super) fn close_port(&self, host: HostId, port: Port) {
         let mut state = self.0.lock();
         state.hosts.entry(host).or_default().listeners.remove(&port);
     }
 
-    /// Begins to connect to the machine called `name`. The answer may never come.
+    /// Starts to connect to the host called `name`. The handshake is not retransmitted, so the result may never arrive.
     pub(super) fn connect(
         &self,
         from: HostId,
@@ -448,23 +460,23 @@ impl Net {
         receiver
     }
 
-    /// How it is from one machine to another.
+    /// Sets the latency and loss rate of the link in one direction.
     pub(super) fn set_quality(&self, from: HostId, to: HostId, quality: LinkQuality) {
         self.0.lock().link(from, to).quality = quality;
     }
 
-    /// Nothing gets from one machine to another.
+    /// Cuts the link in one direction.
     pub(super) fn cut(&self, from: HostId, to: HostId) {
         self.0.lock().link(from, to).cut = true;
     }
 
-    /// What was held back comes, some time later.
+    /// Ends the cut of a link in one direction. The packets that it held arrive after a random delay.
     pub(super) fn heal(&self, from: HostId, to: HostId) {
         let mut state = self.0.lock();
         let link = state.link(from, to);
         link.cut = false;
         let held = std::mem::take(&mut link.held);
-        // Each connection is sent again by its own timer.
+        // Each connection has its own retransmission timer.
         let mut retransmit_at: BTreeMap<TcpConnectionId, u64> = BTreeMap::new();
         let connections: BTreeSet<TcpConnectionId> =
             held.iter().map(|packet| packet.connection).collect();

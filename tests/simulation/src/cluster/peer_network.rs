@@ -1,3 +1,5 @@
+//! Runs the connections between nodes over the simulated network.
+
 use std::{io, net::SocketAddr, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
@@ -6,10 +8,10 @@ use trellis_rpc::{Incoming, Network, PeerStream};
 
 use super::net::{HostId, Net, Port};
 
-/// As for TCP.
+/// The same timeout as for real TCP connections between nodes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node's way to others: over the world's network instead of the system's.
+/// One host's implementation of [`Network`].
 pub(super) struct SimNetwork {
     net: Net,
     host: HostId,

@@ -1,4 +1,4 @@
-//! Clusters that begin with a given state: one restored from a backup, or one left by the previous release.
+//! Creates clusters with a given initial state: one restored from a backup, or one at an earlier feature level.
 
 use std::{io, sync::Arc};
 
@@ -14,8 +14,8 @@ use super::{
 };
 
 impl World {
-    /// Replaces the cluster with one restored from a backup of this moment, and starts no node. Returns false if the
-    /// backup might lack something acknowledged, which the checker would report as lost.
+    /// Replaces the cluster with one restored from a backup of this moment, and starts no node. Returns false and
+    /// changes nothing if the backup might lack an acknowledged command, which the checker would report as lost.
     pub(super) fn restore(&mut self) -> io::Result<bool> {
         let node_count = self.clients.nodes.len();
         let Some(leader) = self.leader() else {
@@ -41,7 +41,7 @@ impl World {
         backup.log_flushed(u64::MAX);
         backup.hold_windows(false);
         let loaded = backup.load()?;
-        // As `trellis restore` does.
+        // Make the same changes as `trellis restore`.
         let mut machine = with_meta(&loaded.machine, |meta| {
             meta.raise_level(FEATURE_LEVEL);
             meta.skip_ids(1_000_000_000);
@@ -55,7 +55,7 @@ impl World {
         Ok(true)
     }
 
-    /// Writes an empty cluster at an earlier feature level to all disks.
+    /// Writes the state of an empty cluster at feature level `level` to the disks of all initial members.
     pub(super) fn install_at_level(&self, level: u32) -> io::Result<()> {
         let machine = with_meta(&Machine::new(), |meta| {
             meta.raise_level(level);
@@ -64,7 +64,8 @@ impl World {
         self.install_state(self.clients.nodes.len(), 1, &machine, &MemoryState::new())
     }
 
-    /// Makes the first `size` disks, which are empty, a new cluster with this state.
+    /// Makes the first `node_count` disks, which must be empty, the voters of a new cluster whose state at `index` is
+    /// `machine`. Job bodies are read from `bodies`.
     fn install_state(
         &self,
         node_count: usize,

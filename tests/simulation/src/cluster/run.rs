@@ -1,3 +1,8 @@
+//! Runs one seed: bootstraps a cluster, injects faults under load, waits for recovery, and checks the history.
+//!
+//! A run *passes* if it finds no violation and meets the minimum numbers of acknowledged operations and faults. A run
+//! without a violation that misses those minimums is *inconclusive*.
+
 use std::{
     collections::BTreeMap,
     fmt,
@@ -25,65 +30,65 @@ use trellis_testkit::recording::{
 
 use super::{clients::client_context, duplication, nemesis::Nemesis, net::Net, world::World};
 
-/// How long all nodes may take to form a cluster, in milliseconds.
+/// How long the initial members may take to become ready.
 const BOOTSTRAP_TIMEOUT_MS: u64 = 30_000;
 
-/// How long everything may take to be well again when the faults are over, in milliseconds: a lost
-/// disk is replaced within it.
+/// How long the cluster may take to recover after the faults end. This includes replacing a member that lost its disk.
 const RECOVERY_TIMEOUT_MS: u64 = 60_000;
 
-/// How long a client may take to hear its last answer, in milliseconds.
+/// How long the clients may take to receive their outstanding replies after the load stops.
 const LAST_REPLIES_TIMEOUT_MS: u64 = 20_000;
 
-/// How long everything may take to be delivered and deleted.
+/// How long it may take to reserve and delete all remaining jobs.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a silent node keeps its sessions: short, so that leases run out in every run.
+/// The time after which an unreachable node's sessions end. It is short, so that many faults outlast it.
 const NODE_LEASE: Duration = Duration::from_secs(4);
 
-/// So many times as long as planned faults may go on until enough was acknowledged.
+/// If the clients have received too few replies, the fault phase is extended up to this multiple of its planned
+/// duration.
 const FAULT_PHASE_FACTOR_MAX: u64 = 3;
 
-/// How long managed load continues after the faults in some seeds, in milliseconds. Timeouts and crashes must count again then.
+/// In some seeds, the managed load continues for up to this long after recovery. A consumer's timeouts and crashes must
+/// then count as failures again.
 const HEALTHY_PHASE_MS: u64 = 20_000;
 
-/// What a run is to be.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct RunConfig {
-    /// Everything follows from it.
+    /// Determines the cluster size, the workload and the faults.
     pub seed: u64,
     /// How long faults are injected, in simulated seconds.
     pub seconds: u64,
-    /// What was built.
+    /// The commit under test, which is recorded in the history.
     pub commit: String,
 }
 
-/// How a run ended.
+/// The result of one run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
-    /// What replays it.
     pub seed: u64,
-    /// What happened that never may, the checker's findings aside.
+    /// The violations that the simulation found itself, in addition to the checker's findings.
     pub wrong: Vec<String>,
-    /// The checker's verdict, if the run came so far.
+    /// The checker's verdict, or `None` if the run was aborted.
     pub verdict: Option<Verdict>,
-    /// Simulated milliseconds.
+    /// The duration of the run in simulated time.
     pub simulated_ms: u64,
-    /// Nodes.
+    /// The number of hosts, including an extra node and duplicates.
     pub nodes: usize,
-    /// How often each fault, by its number, took effect.
+    /// How often each fault took effect, by its number in the fault report.
     pub faults: BTreeMap<u32, u64>,
-    /// Webhooks that were sent together with another one.
+    /// The number of webhook requests that a node started together with its previous request to the same receiver.
     pub batched_webhooks: u64,
 }
 
 impl Outcome {
-    /// Nothing was broken, and the run proves something.
+    /// Returns whether the run found no violation and did enough work to be conclusive.
     pub fn passed(&self) -> bool {
         self.wrong.is_empty() && self.verdict.as_ref().is_some_and(Verdict::passed)
     }
 
-    /// Nothing was broken, but the run proves nothing either.
+    /// Returns whether the run found no violation but did too little work to pass.
     pub fn is_inconclusive(&self) -> bool {
         let has_findings = |verdict: &Verdict| !verdict.findings.is_empty();
         self.wrong.is_empty() && !self.verdict.as_ref().is_some_and(has_findings) && !self.passed()
@@ -102,14 +107,11 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Plays one seed; the history goes to `file`.
+/// Runs one seed and writes its history to `history_path`. Returns an error if the run cannot be set up, or the history
+/// cannot be written or read.
 ///
-/// Once for a process: what a failed disk does to a process is said once for it, and chance is the
-/// same again only in a new one.
-///
-/// # Errors
-///
-/// The history can't be written or read, in words.
+/// Call this only once per process. The fail-stop hook is global, and only a new process repeats the same random
+/// numbers.
 pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, String> {
     let describe_error = |error: std::io::Error| format!("{}: {error}", history_path.display());
     trellis_consensus::run_blocking_inline();
@@ -124,10 +126,10 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         profile: profile.name.clone(),
         bounds: TimeBounds {
             lease_ms: u64::try_from(NODE_LEASE.as_millis()).unwrap_or(u64::MAX),
-            // Where all start together their wall clocks count, and those are told late.
+            // After a cold start, cluster time comes from the nodes' wall clocks, whose readings arrive with a delay.
             early_ms: 400,
-            // Faults leave no majority for longer than an election, and what was proposed before is
-            // carried out behind them with the time of then.
+            // Faults can prevent a majority for much longer than an election. Entries proposed before such a period are
+            // applied after it, with their old timestamps.
             late_ms: 30_000,
             ..TimeBounds::default()
         },
@@ -139,13 +141,13 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         local_reads: false,
         groups: Vec::new(),
         errands: None,
-        // Only without managed load may clients of plain tubes guess ids that nobody was told.
+        // Clients of plain tubes may guess job IDs only in runs without managed load, so some seeds have none.
         managed: (seed % 11 != 10).then_some(ManagedLoad {
             concurrency: 6,
             all_faults_known: true,
         }),
     };
-    // Level 1 has no managed queues.
+    // Some seeds start at an earlier feature level. Level 1 is excluded, because it has no managed queues.
     let earlier_level = (2..FEATURE_LEVEL)
         .nth((seed / 5 % u64::from(FEATURE_LEVEL - 2)) as usize)
         .filter(|_| seed % 5 == 4);
@@ -180,7 +182,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     })
 }
 
-/// Operations that must be acknowledged in a run.
+/// Returns the number of acknowledged operations below which a run is inconclusive.
 fn acknowledged_min(config: &RunConfig) -> u64 {
     (config.seconds * 10).max(1)
 }
@@ -201,7 +203,8 @@ fn workload_profile(seed: u64) -> Result<Profile, String> {
     })
 }
 
-/// Forming, faults, recovery, draining, reading. Whether it came to its end.
+/// Runs the phases in order: bootstrap, faults under load, recovery, draining, and reading the final states. Returns
+/// false if the run was aborted.
 fn run_phases(
     config: &RunConfig,
     world: &mut World,
@@ -238,7 +241,8 @@ fn run_phases(
     let injector = nemesis.insert(Nemesis::new(config.seed, world.now));
     let start = world.now;
     let end = start + config.seconds * 1_000;
-    // Faults that leave no majority for most of the time prove nothing: then they go on for longer.
+    // A run that had no majority for most of the time would be inconclusive, so the fault phase is extended while there
+    // are too few replies.
     let end_max = start + config.seconds * 1_000 * FAULT_PHASE_FACTOR_MAX;
     let too_few_replies =
         || clients.reply_count.load(Ordering::Relaxed) < 2 * acknowledged_min(config);
@@ -298,8 +302,8 @@ fn run_phases(
     record_final_states(world)
 }
 
-/// Reports incidents of the dead-letter queues, as their slow readers would cause them. The history has no record of
-/// these, so the checker still demands that the timeouts of all other queues count.
+/// Every 500 ms, makes one node report an incident of a dead-letter queue, as a slow reader would. The history does not
+/// record these, so the checker still requires that the timeouts of all other queues count as failures.
 fn report_dead_letter_incidents(world: &World) {
     if !world.now.is_multiple_of(500) {
         return;
@@ -318,7 +322,7 @@ fn report_dead_letter_incidents(world: &World) {
     });
 }
 
-/// Asks for the newest feature level, unless the cluster has reached it.
+/// Asks the leader to raise the feature level to the newest one. Once it has, reports that level to the managed load.
 fn finish_upgrade(world: &World, load: &Load) {
     let Some(leader) = world.leader().map(|leader| &world.hosts[leader]) else {
         return;
@@ -329,7 +333,7 @@ fn finish_upgrade(world: &World, load: &Load) {
     }
 }
 
-/// What every node holds, over its own door.
+/// Reads each initial member's final state through its client port, and writes it to the history.
 fn record_final_states(world: &mut World) -> bool {
     let clients = world.clients.clone();
     for node in 0..clients.nodes.len() {
@@ -355,7 +359,7 @@ fn all_ready(world: &mut World) -> bool {
     (0..world.clients.nodes.len()).all(|index| world.hosts[index].is_ready())
 }
 
-/// Every node votes, and nobody else but the guest is a member.
+/// Returns whether the leader reports exactly the initial members, all as voters. The extra node is ignored.
 fn all_are_voters(world: &World, extra_host: Option<usize>) -> bool {
     let Some(status) = world
         .leader()
@@ -386,7 +390,7 @@ fn all_are_voters(world: &World, extra_host: Option<usize>) -> bool {
             .all(|name| voters.contains(&name))
 }
 
-/// All nodes have applied as much and hold equal states.
+/// Returns whether all initial members report the same applied index and digest.
 fn all_converged(world: &mut World) -> bool {
     let states: Vec<_> = (0..world.clients.nodes.len())
         .filter_map(|index| world.hosts[index].status())
@@ -398,6 +402,7 @@ fn all_converged(world: &mut World) -> bool {
             .all(|state| state.1.is_some() && *state == states[0])
 }
 
+/// Records `reason` and the state of all nodes as a violation. Returns false for the caller to pass on.
 fn abort_run(world: &mut World, reason: &str) -> bool {
     let message = format!("{reason}\n{}", world.describe_nodes());
     world.violations.push(message);

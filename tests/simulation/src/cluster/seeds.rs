@@ -1,3 +1,5 @@
+//! Runs a range of seeds in parallel, each in a child process, and summarizes the results.
+
 use std::{
     collections::{BTreeMap, VecDeque},
     fs::OpenOptions,
@@ -14,37 +16,37 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use super::Outcome;
 
-/// The CPU time after which a seed counts as looping. Elapsed time would also count waiting for a busy machine.
+/// The CPU time after which a seed is considered to be in an endless loop. Elapsed time would also count waiting on a
+/// busy machine.
 const SEED_CPU_MAX: Duration = Duration::from_secs(300);
 
-/// The elapsed time after which a seed counts as blocked.
+/// The elapsed time after which a seed is considered to be blocked.
 const SEED_ELAPSED_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// After so many sound seeds a line says that it goes on.
+/// A progress line is printed each time this many more seeds have passed.
 const PROGRESS_INTERVAL: u64 = 25;
 
-/// Many seeds, each in a process of its own.
+/// The parameters for running a range of seeds.
 #[derive(Clone, Debug)]
 pub struct SeedSeries {
-    /// Which.
     pub seeds: RangeInclusive<u64>,
-    /// How many at the same time.
+    /// The number of seeds that run in parallel.
     pub jobs: usize,
-    /// Simulated seconds of faults in each.
+    /// The simulated seconds of fault injection in each run.
     pub seconds: u64,
-    /// Where histories of failures are kept.
+    /// The directory that keeps the histories of the runs that did not pass.
     pub history_dir: PathBuf,
-    /// What was built.
+    /// The commit under test.
     pub commit: String,
-    /// Where a line is added for each seed, as `make fault-report` reads it.
+    /// A file to which one JSON line is appended per outcome, for `make fault-report`.
     pub results: Option<PathBuf>,
-    /// A bug to plant.
+    /// The name of a seeded bug to enable.
     pub bug: Option<String>,
-    /// Whether to go on after a failure.
+    /// Whether to start further seeds after one has not passed.
     pub keep_going: bool,
 }
 
-/// What came of them.
+/// The combined results of the seeds that have finished.
 #[derive(Debug, Default)]
 struct Totals {
     passed: u64,
@@ -53,11 +55,12 @@ struct Totals {
     acknowledged: u64,
     unknown: u64,
     simulated_ms: u64,
+    /// The sum over all runs of the simulated time multiplied by the number of hosts.
     node_ms: u64,
     faults: BTreeMap<u32, u64>,
 }
 
-/// Plays a series, says what comes of each seed, and whether all were sound.
+/// Runs the seeds, prints the failures and the totals, and returns whether all passed.
 pub fn run_series(series: &SeedSeries) -> bool {
     let start = Instant::now();
     let remaining = Mutex::new(VecDeque::from_iter(series.seeds.clone()));
@@ -136,7 +139,7 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
     false
 }
 
-/// One line for the report.
+/// Appends the outcome as one JSON line, in the format that `make fault-report` reads.
 fn append_result(series: &SeedSeries, file: &Path, outcome: &Outcome) -> io::Result<()> {
     let coverage = outcome.verdict.as_ref().map(|verdict| &verdict.coverage);
     let line = serde_json::json!({
@@ -156,7 +159,7 @@ fn append_result(series: &SeedSeries, file: &Path, outcome: &Outcome) -> io::Res
     writeln!(out, "{line}")
 }
 
-/// One seed in a process of its own: its outcome, and what it said.
+/// Runs one seed in a child process, and returns its outcome and standard output.
 fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), String> {
     let describe_error = |error: std::io::Error| error.to_string();
     let program = std::env::current_exe().map_err(describe_error)?;
@@ -187,7 +190,7 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
     let reader = thread::spawn(move || {
         let mut output = String::new();
         if let Some(stdout) = &mut stdout {
-            // What is not text is not ours.
+            // The output is only shown to the user, so a read error or invalid UTF-8 is ignored.
             let _ = std::io::Read::read_to_string(stdout, &mut output);
         }
         output
@@ -216,7 +219,7 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
     let outcome = std::fs::read(&outcome_file)
         .map_err(describe_error)
         .and_then(|outcome| serde_json::from_slice(&outcome).map_err(|error| error.to_string()));
-    // It is in what is printed.
+    // The file was needed only to pass the outcome to this process.
     let _ = std::fs::remove_file(&outcome_file);
     match outcome {
         Ok(outcome) => Ok((outcome, output)),

@@ -1,3 +1,5 @@
+//! A simulated socket, with the I/O traits of tokio and of the beanstalkd frontend.
+
 use std::{
     fmt, io,
     pin::Pin,
@@ -11,11 +13,11 @@ use trellis_beanstalk::Stream;
 
 use super::net::{Net, TcpConnectionId};
 
-/// One end of a connection, held by a process.
+/// One end of a simulated TCP connection. Dropping it closes that end.
 pub(super) struct Socket {
     net: Net,
     connection: TcpConnectionId,
-    /// 0 for who connected, 1 for who was connected to.
+    /// 0 for the end that connected, and 1 for the end that accepted.
     side: usize,
 }
 
@@ -125,7 +127,7 @@ impl Stream for Socket {
     }
 }
 
-/// What the door is given.
+/// Converts a socket to the stream type that the beanstalkd frontend accepts.
 pub(super) fn frontend_stream(socket: Socket) -> Arc<dyn Stream> {
     Arc::new(socket)
 }

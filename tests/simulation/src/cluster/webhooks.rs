@@ -16,7 +16,7 @@ use trellis_testkit::recording::managed::{Endpoint, Responder, Webhook};
 
 const LATENCY: Duration = Duration::from_millis(2);
 
-/// All receivers, by the number in their URL. Clones share them.
+/// The webhook receivers, indexed by the number in their URL. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct Receivers {
     responders: Arc<Mutex<Vec<Option<Responder>>>>,
@@ -34,12 +34,13 @@ impl Receivers {
         }
     }
 
-    /// The number of requests that a node started at the same moment as its previous one to that receiver.
+    /// Returns the number of requests that a node started at the same instant as its previous request, and to the same
+    /// receiver.
     pub(super) fn batched(&self) -> u64 {
         self.batched.load(Ordering::Relaxed)
     }
 
-    /// The transport of one node.
+    /// Creates the webhook transport for one node process.
     pub(super) fn transport(&self) -> Transport {
         let (receivers, previous) = (self.clone(), Mutex::new(None));
         Arc::new(move |request| {

@@ -1,3 +1,9 @@
+//! The main loop of the simulation. It advances the network, the hosts and the clients, and watches the nodes for
+//! violations.
+//!
+//! Hosts are identified by their index in [`World::hosts`]. The initial members come first, followed by any extra node
+//! and duplicates.
+
 use std::{
     collections::BTreeSet,
     sync::{
@@ -22,22 +28,23 @@ use super::{
     net::{CLIENT_HOST, HostId, Net},
 };
 
-/// How often the mirrors' windows are written, in milliseconds.
+/// How often the nodes' pending state changes become durable (design 10.1).
 const WINDOW_INTERVAL_MS: u64 = 200;
 
-/// How often it is noted where each node stands, in milliseconds.
+/// How often each node's status is checked and recorded in the history.
 const SAMPLE_INTERVAL_MS: u64 = 500;
 
-/// All machines, and the time that they live in. One step is a millisecond; in it every machine
-/// carries out what it has to do, one after the other, on one thread.
+/// All hosts and the simulated time. Each tick advances the time by one millisecond and runs the hosts one after
+/// another, then the clients.
 pub(super) struct World {
     pub(super) net: Net,
     pub(super) hosts: Vec<Host>,
     pub(super) clients: Arc<ClientContext>,
+    /// The simulated time in milliseconds.
     pub(super) now: u64,
-    /// What happened that never may.
+    /// Descriptions of the violations that were found outside the checker, such as an unexpected stop of a node.
     pub(super) violations: Vec<String>,
-    /// Machines whose process is expected to stop by itself.
+    /// The hosts whose processes may stop by themselves because of an injected fault.
     pub(super) may_stop: BTreeSet<HostId>,
     pub(super) random: StdRng,
     client_runtime: Runtime,
@@ -46,7 +53,7 @@ pub(super) struct World {
     node_lease: Duration,
 }
 
-/// Words that never stand in the reason why a process stops, whatever was done to its disk.
+/// A fail-stop whose reason contains one of these is a violation, even on a host that may stop.
 const FORBIDDEN_STOP_REASONS: [&str; 2] = ["panic", "internal error"];
 
 impl World {
@@ -84,7 +91,8 @@ impl World {
         Ok(world)
     }
 
-    /// A place for a node; nothing runs in it. Its index.
+    /// Adds a host with an empty disk and slightly inaccurate clocks, and returns its index. It does not start a
+    /// process.
     pub(super) fn add_host(
         &mut self,
         name: &str,
@@ -112,7 +120,7 @@ impl World {
         self.hosts.len() - 1
     }
 
-    /// A further machine with a copy of the disk of `cluster`, as of now; nothing runs in it. Its index.
+    /// Adds a host with a copy of another host's disk, and returns its index. It does not start a process.
     pub(super) fn add_duplicate(&mut self, original_index: usize) -> usize {
         let name = format!("copy-{}", self.hosts.len());
         let index = self.add_host(&name, self.clients.nodes.clone(), Vec::new());
@@ -129,12 +137,13 @@ impl World {
         0xA000 + self.last_node_number
     }
 
-    /// The disk of a cluster without a process is replaced by an empty one.
+    /// Replaces the host's disk with an empty one, which has a new node ID. The host must have no process.
     pub(super) fn wipe(&mut self, index: usize) {
         let node_id = self.new_node_id();
         self.hosts[index].dir = DataDir::empty(node_id);
     }
 
+    /// Starts the host's process, unless it already has one.
     pub(super) fn start(&mut self, host: usize) {
         let host = &mut self.hosts[host];
         if host.process.is_some() {
@@ -148,8 +157,7 @@ impl World {
         self.record_node_event(&name, NodeEvent::Started);
     }
 
-    /// The process of a cluster is gone. With the power goes what was not synced, but for the first
-    /// `kept` appends.
+    /// Kills the host's process, if it has one. Of its unsynced appends, only the first `kept_appends` survive.
     pub(super) fn kill(&mut self, host: usize, stays_powered: bool, kept_appends: usize) {
         let net = self.net.clone();
         let host = &mut self.hosts[host];
@@ -169,7 +177,7 @@ impl World {
         });
     }
 
-    /// From now on no sync of a cluster succeeds.
+    /// Makes all further syncs of the host's log fail, and allows its process to stop.
     pub(super) fn fail_disk(&mut self, index: usize) {
         self.hosts[index].dir.log.fail_syncs();
         self.may_stop.insert(self.hosts[index].id);
@@ -177,7 +185,7 @@ impl World {
         self.record_node_event(&name, NodeEvent::DiskFailed);
     }
 
-    /// Says what is done to whom.
+    /// Writes a fault event and the names of the affected hosts to the history.
     pub(super) fn record_fault(
         &self,
         fault: u32,
@@ -199,7 +207,7 @@ impl World {
         });
     }
 
-    /// Lets something happen on the clients' machine.
+    /// Spawns a task on the clients' runtime.
     pub(super) fn spawn_client(
         &self,
         task: impl Future<Output = ()> + Send + 'static,
@@ -207,7 +215,7 @@ impl World {
         self.client_runtime.spawn(task)
     }
 
-    /// One millisecond.
+    /// Advances the simulation by one millisecond.
     pub(super) fn tick(&mut self) {
         self.now += 1;
         self.net.advance(self.now);
@@ -219,6 +227,7 @@ impl World {
         self.client_runtime
             .block_on(async { tokio::time::sleep_until(until).await });
         if self.now.is_multiple_of(WINDOW_INTERVAL_MS) {
+            // Write the pending windows, then hold back new ones until the next interval.
             for host in &self.hosts {
                 host.dir.state.hold_windows(false);
                 host.dir.state.hold_windows(true);
@@ -229,7 +238,7 @@ impl World {
         }
     }
 
-    /// Until `seen`, but for `bound_ms` at most. Whether it was.
+    /// Runs until `condition` holds, for at most `timeout_ms`. Returns whether it holds.
     pub(super) fn run_until(
         &mut self,
         timeout_ms: u64,
@@ -237,7 +246,7 @@ impl World {
     ) -> bool {
         let deadline = self.now + timeout_ms;
         while self.now < deadline {
-            // Looking costs more than a millisecond in which nothing happens.
+            // Evaluating the condition costs more than an idle tick, so it is done only every 10 ms.
             if self.now.is_multiple_of(10) && condition(self) {
                 return true;
             }
@@ -246,7 +255,7 @@ impl World {
         condition(self)
     }
 
-    /// A process whose disk failed is gone.
+    /// Kills the processes that have fail-stopped, and records each unexpected stop as a violation.
     fn kill_fail_stopped(&mut self) {
         for (host_id, reason) in host::take_fail_stops() {
             let Some(index) = self.hosts.iter().position(|host| host.id == host_id) else {
@@ -266,7 +275,8 @@ impl World {
         }
     }
 
-    /// Notes where each node stands, and whether one has stopped for good.
+    /// Records the applied index and digest of the running nodes, except duplicates, in the history. Also checks their
+    /// status for violations, and kills processes that have stopped or failed to boot.
     fn sample_nodes(&mut self) {
         for index in 0..self.hosts.len() {
             let host = &self.hosts[index];
@@ -315,7 +325,7 @@ impl World {
         }
     }
 
-    /// The index of the cluster whose node leads, as it says itself.
+    /// Returns the index of the unfrozen host whose node reports being the leader in the highest term.
     pub(super) fn leader(&self) -> Option<usize> {
         let leader_term = |host: &Host| {
             let status = host.status()?;
@@ -326,7 +336,7 @@ impl World {
         terms.max().map(|(_, index)| index)
     }
 
-    /// Houses with a process that is not stopped, but for copies.
+    /// Returns the indexes of the hosts that have a process and are not frozen, excluding duplicates.
     pub(super) fn running_hosts(&self) -> Vec<usize> {
         let is_running =
             |host: &Host| host.process.is_some() && !host.frozen && host.copy_of.is_none();
@@ -335,7 +345,7 @@ impl World {
             .collect()
     }
 
-    /// Every node's state in a line, for a person who reads a failed run.
+    /// Describes each node's status in one line, for the report of a failed run.
     pub(super) fn describe_nodes(&self) -> String {
         let describe = |host: &Host| match host.status() {
             Some(status) => format!(
@@ -359,7 +369,7 @@ impl World {
         lines.join("\n")
     }
 
-    /// Steps a wall clock.
+    /// Moves the host's wall clock forward by `ms`.
     pub(super) fn step_wall_clock(&self, index: usize, ms: i64) {
         self.hosts[index]
             .wall_offset_ms

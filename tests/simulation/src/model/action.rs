@@ -1,96 +1,100 @@
+//! The transitions of the model, and the conditions under which each is enabled.
+
 use super::{
     Rule,
     setup::{CLIENTS, NODES, Setup},
     world::{World, incarnation_id, node_id},
 };
 
-/// One thing that may happen. Numbers are nodes and, where a second one stands, its client, its
-/// stream, or the node that is meant.
+/// One transition of the model. Nodes, clients, streams and claims are identified by their indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// A client says its next word, and connects before if it has to.
+    /// `(node, client)`: the client sends its next command, and connects first if necessary.
     SendCommand(usize, usize),
-    /// A client is gone.
+    /// `(node, client)`: the client closes its connection and does not return.
     Disconnect(usize, usize),
-    /// A client shuts its sending side; its input is used up, too.
+    /// `(node, client)`: the client has half-closed its connection, and the node has read all its input.
     HalfClose(usize, usize),
-    /// A client's shut sending side is noticed before its input is used up.
+    /// `(node, client)`: the node notices the client's half-close while some input is still unread.
     EarlyHalfClose(usize, usize),
-    /// The origin hands a batch over.
+    /// The node sends its next batch on its forward stream.
     SendBatch(usize),
-    /// The origin opens a stream to a leader.
+    /// `(node, leader)`: the node opens a forward stream to that leader.
     OpenStream(usize, usize),
-    /// The origin's stream breaks.
+    /// A network fault breaks the node's forward stream.
     BreakStream(usize),
-    /// The origin notices that its stream has ended, or that it doubts it.
+    /// The node closes its forward stream, because the leader no longer serves it, the incarnation has changed, or the
+    /// session table has requested a reset.
     NodeClosesStream(usize),
-    /// The leader of a node's stream takes a batch from it.
+    /// `(node, stream)`: the leader receives the next batch from that stream of the node.
     AcceptBatch(usize, usize),
-    /// The leader of a node's stream notices that it has ended.
+    /// `(node, stream)`: the leader notices that the node has closed the stream, and closes its own end.
     LeaderClosesStream(usize, usize),
-    /// A leader proposes what waits.
+    /// The leader appends an entry with queued batches.
     Propose(usize),
-    /// A leader's proposal fails; it may be in the log all the same.
+    /// `(leader, is_appended)`: a proposal fails. If the flag is set, the entry is in the leader's log nevertheless.
     FailProposal(usize, bool),
-    /// A leader ends the streams of those whose proposals failed.
+    /// The leader closes the streams of the incarnations that had batches in a failed proposal.
     ResetStreams(usize),
-    /// The leader's next entry is committed.
+    /// The leader commits its first uncommitted entry.
     Commit(usize),
-    /// A node applies the next committed entry.
+    /// The node applies the next committed entry.
     Apply(usize),
-    /// A snapshot takes a node so many entries on.
+    /// `(node, entries)`: the node installs a snapshot that is this many entries ahead of its state.
     InstallSnapshot(usize, usize),
-    /// A process dies.
+    /// The node's process crashes.
     Crash(usize),
-    /// It starts again.
+    /// The crashed node starts with a new incarnation.
     Restart(usize),
-    /// A node is elected with so many entries of a node's suffix.
+    /// `(node, source, kept)`: the node wins an election. Its log ends with the first `kept` uncommitted entries of the
+    /// node `source`.
     Elect(usize, usize, usize),
-    /// An elected leader has applied all of the log and serves streams.
+    /// The elected leader has applied the entries of earlier terms and starts to serve streams.
     StartServing(usize),
-    /// A leader learns that it leads no more.
+    /// A deposed leader learns of the newer term.
     StepDown(usize),
-    /// A leader proposes to open the origin of a stream.
+    /// `(leader, node)`: the leader proposes to open the incarnation that owns the node's stream.
     ProposeOpen(usize, usize),
-    /// An OpenOrigin of that run comes late.
+    /// `(leader, node, epoch)`: the leader proposes a late `OpenIncarnation` for the node's current epoch or an earlier
+    /// one.
     ProposeLateOpen(usize, usize, u64),
-    /// A leader hears an origin, …
+    /// `(leader, node)`: the leader receives a reply to a ping and considers the node live.
     MarkLive(usize, usize),
-    /// … or does not for too long.
+    /// `(leader, node)`: the leader has had no reply for too long and considers the node unreachable.
     MarkUnreachable(usize, usize),
-    /// A leader proposes to suspend an absent origin.
+    /// `(leader, node)`: the leader proposes to suspend the incarnation of an unreachable node.
     Suspend(usize, usize),
-    /// A leader proposes to resume a present origin.
+    /// `(leader, node)`: the leader proposes to resume the incarnation of a live node.
     Resume(usize, usize),
-    /// A leader proposes to expire an absent origin.
+    /// `(leader, node)`: the leader proposes to expire the incarnation of an unreachable node.
     Expire(usize, usize),
-    /// A leader tells an origin that it is over.
+    /// `(leader, node)`: the leader reports that the node's incarnation has ended, and the node fences itself.
     ReportEnded(usize, usize),
-    /// A node has heard no leader for too long.
+    /// The node fences itself because it has had no contact with a leader for too long.
     Fence(usize),
-    /// So much time passes that everything that waits for time is due.
+    /// Cluster time advances past all pending TTRs and reserve timeouts.
     LongTimeJump,
-    /// So much time passes that a delivery lease that is not extended is over.
+    /// Cluster time advances far enough for a delivery lease to expire unless it is renewed.
     ShortTimeJump,
-    /// A leader's ping says up to when a node's clients may be told of what they are given.
+    /// `(leader, node)`: the node receives a ping with a newer delivery lease.
     GrantLease(usize, usize),
-    /// A leader proposes a Tick.
+    /// The leader proposes a tick, because a timer is due.
     Tick(usize),
-    /// What a node has submitted has waited too long.
+    /// The node's clock advances past the commit timeout, which fails its overdue requests.
     CommitTimeout(usize),
-    /// A node asks for a read index.
+    /// The node obtains a read index for its waiting polls (reserves with a timeout of zero).
     RequestReadIndex(usize),
-    /// A node looks again for its polls.
+    /// The node rechecks the polls whose read index it has applied, and submits them or replies `TIMED_OUT`.
     CompletePolls(usize),
-    /// A node learns that the holder of a claimed job still exists.
+    /// `(node, claim)`: the node learns that the session that holds the claimed job still exists.
     HolderExists(usize, usize),
-    /// A node has applied that the holder of a claimed job has lost it or is suspended.
+    /// `(node, claim)`: the node's state machine shows that the holder of the claimed job has lost it or is suspended.
     HolderGone(usize, usize),
 }
 
 impl World {
-    /// What may happen now. With `fair` only what happens by itself in a world in which nothing
-    /// goes wrong any more and nobody says anything new.
+    /// Returns the actions that can happen next. If `draining` is set, it leaves out faults, time jumps and client
+    /// actions.
     pub fn enabled_actions(&self, setup: &Setup, draining: bool) -> Vec<Action> {
         let mut actions = Vec::new();
         for node in 0..NODES {
@@ -276,6 +280,7 @@ impl World {
         }
     }
 
+    /// Adds the elections that `node` can win. Deposing a current leader counts as a fault.
     fn add_election_actions(&self, node: usize, draining: bool, actions: &mut Vec<Action>) {
         let leader = self.leader();
         let allowed = leader.is_none() || (!draining && self.faults_left.elections > 0);
@@ -297,6 +302,7 @@ impl World {
                 continue;
             }
             for kept in 0..=suffix.len() {
+                // Skip a prefix that the node's own log also has, because that choice gives the same state.
                 let own_terms = node_state.suffix.iter().take(kept).map(|entry| entry.term);
                 let is_own_prefix = source != node
                     && has_valid_log(node)
@@ -447,7 +453,7 @@ impl World {
         }
     }
 
-    /// Whether a leader has such a command in its log that it has not applied.
+    /// Returns whether the leader's log has an unapplied leader command whose `Debug` output is `debug_text`.
     fn is_pending(&self, leader: usize, debug_text: &str) -> bool {
         let node_state = &self.nodes[leader];
         let contains_command = |entry: &trellis_queue::Entry| match &entry.content {
@@ -467,14 +473,14 @@ impl World {
                 .any(|committed| contains_command(&committed.entry))
     }
 
-    /// Names an origin for the reader of a trace.
+    /// Returns the ID of the node's latest incarnation.
     pub(crate) fn incarnation_of(&self, node: usize) -> trellis_types::IncarnationId {
         incarnation_id(node, self.nodes[node].epoch)
     }
 }
 
 impl Action {
-    /// Whether it happens by itself, in a world in which nothing goes wrong.
+    /// Returns false for faults, disconnects, half-closes, elections and time jumps.
     pub(crate) fn is_normal_operation(self) -> bool {
         !matches!(
             self,

@@ -1,4 +1,7 @@
-//! What an entry does to the machine: the real one, or the real one made to forget a rule.
+//! Applies entries to the production state machine, optionally with one of its rules dropped.
+//!
+//! The state machine has no switches for these rules. To drop one, this module applies an entry in pieces and edits the
+//! machine's rows in between.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +13,8 @@ use trellis_types::{Epoch, IncarnationId, SessionId, Timestamp};
 
 use super::Rule;
 
-/// Applies an entry to a copy of the machine.
-///
-/// # Errors
-///
-/// A rule was dropped and what came of it is no state that a machine can be in.
+/// Applies an entry to a copy of the machine. Fails if dropping the rule produces rows that the machine refuses to
+/// load.
 pub(crate) fn apply(
     machine: &Machine,
     entry: &Entry,
@@ -64,6 +64,7 @@ fn is_leader_command_rule(rule: Rule) -> bool {
     )
 }
 
+/// Applies the pieces of one entry and collects their events and changes.
 struct Applier {
     machine: Machine,
     timestamp: Timestamp,
@@ -80,7 +81,7 @@ impl Applier {
         self.outcome.changes.extend(outcome.changes);
     }
 
-    /// Changes the machine's image behind its back.
+    /// Dumps the machine's rows, edits them, and loads the machine from the result.
     fn edit_rows(&mut self, edit: impl FnOnce(&mut Vec<Row>)) -> Result<(), String> {
         let mut rows: Vec<Row> = self.machine.rows().collect();
         edit(&mut rows);
@@ -95,6 +96,7 @@ impl Applier {
         })
     }
 
+    /// Forces the incarnation to be the node's open one, with this last sequence number.
     fn set_last_seq(&mut self, incarnation: IncarnationId, last_seq: u64) -> Result<(), String> {
         let suspended = self
             .machine
@@ -140,7 +142,7 @@ impl Applier {
         Ok(())
     }
 
-    /// The machine's own walk over the items of a batch, less one rule.
+    /// Reimplements the machine's loop over the items of a batch, without `rule`.
     fn apply_item_by_item(&mut self, batch: &Batch, rule: Rule) -> Result<(), String> {
         let Batch {
             incarnation, seq, ..
@@ -156,7 +158,8 @@ impl Applier {
             let exempt = match item.command {
                 Command::CloseSession { .. } => rule != Rule::ExemptClose,
                 Command::CancelReserve => rule != Rule::ExemptEndWait,
-                // In a world without this rule it is a command of whichever session waits.
+                // If its rule is dropped, this command is skipped whenever a session of the incarnation has a blocked
+                // reserve.
                 Command::TubeRef { .. } => {
                     rule != Rule::ExemptTubeRef
                         || !self.machine.rows().any(
@@ -180,7 +183,8 @@ impl Applier {
                 skipped_connections.insert(item.connection);
                 if rule == Rule::CloseWaitFirst {
                     self.release_reservations(|holder| holder == session)?;
-                    // Only the wait goes now; what the session has got meanwhile it keeps.
+                    // Cancel the blocked reserve only now. If it received one of the released jobs, the closed session
+                    // keeps that job.
                     self.set_last_seq(incarnation, seq - 1)?;
                     self.apply_item(batch, item.connection, Command::CancelReserve);
                     statuses.push(CommandStatus::NoReply);
@@ -209,7 +213,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Carries out one item as if it were the whole batch; its verdict.
+    /// Applies one command as if it were the whole batch. Removes the batch's event and returns the command's status.
     fn apply_item(
         &mut self,
         batch: &Batch,
@@ -237,7 +241,8 @@ impl Applier {
         }
     }
 
-    /// Lets holds return in order of reservation while nothing else has happened yet.
+    /// Makes the jobs of the matching holders ready, in the order of reservation, without ending the holders' blocked
+    /// reserves. Each job is turned into a delayed job that is due, and a tick is applied.
     fn release_reservations(
         &mut self,
         is_released_holder: impl Fn(SessionId) -> bool,

@@ -1,14 +1,14 @@
+//! Runs a world without further faults or client commands, to check that it becomes quiescent.
+
 use super::{Action, Setup, World};
 
-/// Steps within which a world in which nothing goes wrong any more has to come to rest.
+/// A world that is not quiescent after this many fault-free steps is reported as a livelock.
 const STEPS_MAX: usize = 400;
 
-/// Lets a world come to rest: nothing goes wrong any more and nobody says anything new. Which of
-/// several things happens first is up to `choose`.
+/// Runs the world until it is quiescent, and appends each action to `trace`. `choose` receives the number of enabled
+/// actions and returns the index of the one to take.
 ///
-/// # Errors
-///
-/// The promise that is broken on the way, or at rest. `done` has what happened.
+/// Returns the message of the first violation, whether it occurs during a step or in the final state.
 pub(crate) fn drain(
     mut world: World,
     setup: &Setup,

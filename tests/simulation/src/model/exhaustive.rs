@@ -1,37 +1,42 @@
+//! Exhaustive search of the states that a setup can reach.
+
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashSet;
 
 use super::{Action, Setup, Violation, World, drain::drain};
 
-/// Of the states that are not at rest one in so many is let come to rest.
+/// The search drains only one state in this many, because draining takes many steps.
 const DRAIN_INTERVAL: u64 = 64;
 
-/// What a search over everything that may happen has found.
+/// The result of [`explore`].
 #[derive(Debug)]
 pub struct SearchResult {
-    /// Different states that were looked at.
+    /// The number of distinct states visited.
     pub states: usize,
-    /// Steps between them.
+    /// The number of transitions taken, including those to states that were already visited.
     pub steps: usize,
-    /// States in which nothing happens by itself.
+    /// The number of visited states that are quiescent.
     pub quiescent_states: usize,
-    /// The longest way to a state that was new then.
+    /// The length of the longest path on which a new state was found.
     pub depth: usize,
-    /// Whether there is nothing else.
+    /// Whether the search visited all reachable states.
     pub complete: bool,
-    /// The first breach.
+    /// The first violation, which ended the search.
     pub violation: Option<Violation>,
 }
 
+/// A state on the current search path, with its enabled actions.
 struct Frame {
     world: World,
     actions: Vec<Action>,
     next_action: usize,
 }
 
-/// Looks at every state that a small world can come to, until `states_max` were seen or `time` is
-/// over: depth first, so that only the way to the present state is remembered whole.
+/// Visits the reachable states until it finds a violation, has visited `states_max` states, or exceeds `time_limit`.
+///
+/// The search is depth first, so only the states on the current path are stored in full. Of the others it keeps a
+/// 64-bit fingerprint.
 pub fn explore(setup: &Setup, states_max: usize, time_limit: Duration) -> SearchResult {
     let start = Instant::now();
     let mut visited = FxHashSet::default();
@@ -86,7 +91,8 @@ pub fn explore(setup: &Setup, states_max: usize, time_limit: Duration) -> Search
     }
 }
 
-/// A state at rest is looked at; of the others some are let come to rest.
+/// Checks the final conditions if the state is quiescent. Otherwise it drains a copy of the state, once in
+/// [`DRAIN_INTERVAL`] states.
 fn check_progress(world: &World, setup: &Setup, result: &mut SearchResult) -> Result<(), String> {
     let is_quiescent = world.enabled_actions(setup, true).is_empty();
     result.quiescent_states += usize::from(is_quiescent);
@@ -99,7 +105,7 @@ fn check_progress(world: &World, setup: &Setup, result: &mut SearchResult) -> Re
     Ok(())
 }
 
-/// The way to the present state, made as short as may be.
+/// Builds a violation from the actions on the current search path, and shrinks it.
 fn violation_on_path(setup: &Setup, path: &[Frame], message: String) -> Violation {
     let actions = path
         .iter()

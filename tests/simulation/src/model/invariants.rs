@@ -1,5 +1,17 @@
-//! What must hold, looked at from outside: what the log did to each client's commands, and what
-//! each client was told.
+//! The safety invariants of the model.
+//!
+//! [`InvariantChecker`] observes the committed entries and the replies that clients receive, and matches both to the
+//! clients' scripts. It checks that:
+//!
+//! - a session's commands take effect at most once and in order, and none after the session has ended (a reserve whose
+//!   job was revoked, or a command that found its job reserved by another session, may be applied again);
+//! - a reply agrees with the outcome in the log, and a command that was reported as not executed never takes effect;
+//! - a reserve that may block gets no job while its incarnation is suspended;
+//! - a session's job is taken over only while its incarnation is suspended, and a closed session has no reservation or
+//!   blocked reserve;
+//! - a job's reserve count includes every delivery to a client, and no acknowledged job is lost.
+//!
+//! An error is a message that starts with the kind of violation, such as `DOUBLE:`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,46 +23,46 @@ use trellis_types::{IncarnationId, JobId, SessionId};
 
 use super::setup::{NO_CONNECTION, ScriptCommand, Setup, TIMEOUT_BASE, TIMEOUT_STEP};
 
-/// What became of a command: its word and the job it names.
+/// A reply's protocol keyword and its job ID, or 0 if it has none.
 pub(crate) type ReplySummary = (&'static str, u64);
 
-/// What is known of the world from outside. Every word a client hears, and everything the log
-/// does, is held against it.
+/// The record of earlier entries and replies against which each new one is checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct InvariantChecker {
     sessions: BTreeMap<SessionId, SessionRecord>,
-    /// Origins that are over.
+    /// The incarnations that have ended, except those that `forget_old_incarnations` has removed.
     ended: BTreeSet<IncarnationId>,
     suspended: BTreeSet<IncarnationId>,
-    /// Jobs whose put a client was told of.
+    /// The jobs for which a client received `INSERTED`.
     acknowledged: BTreeSet<u64>,
     deleted: BTreeSet<u64>,
-    /// How often a client was told that it has that job.
+    /// For each job, the number of `RESERVED` replies that clients received.
     deliveries: BTreeMap<u64, u32>,
 }
 
-/// One session: what its client said and what became of it.
+/// The progress of one session. Commands are identified by their index in the client's script.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct SessionRecord {
     node: usize,
     client: usize,
-    /// The next command that the log may carry out.
+    /// The index after that of the latest command that the log applied in order.
     next_to_apply: usize,
-    /// The next command that the client has no answer to.
+    /// The command to which the client's next reply belongs.
     next_to_answer: usize,
     outcomes: BTreeMap<usize, ReplySummary>,
-    /// Commands that wait: one, but for a moment more, when a wait ends inside the batch that the
-    /// next one begins in.
+    /// The blocked reserves, oldest first. There can briefly be more than one, if a reserve completes within the batch
+    /// in which the next one blocks.
     blocked: VecDeque<usize>,
-    /// Told that it was not done.
+    /// The commands that failed with an error that promises that they had no effect.
     withdrawn: BTreeSet<usize>,
-    /// What the log gave and took back before the client knew: it is asked once more.
+    /// The reserves that lost their job before the client received the reply. The node may submit them again.
     revoked: BTreeSet<usize>,
-    /// Replies whose job was taken over before the client had them. The node may already have been sending them.
+    /// The replies whose job was taken over before the client received them. The node may already have been sending
+    /// them.
     taken_over: BTreeMap<usize, ReplySummary>,
-    /// The claim that found another holder, until it is submitted again or answered.
+    /// The command that found its job reserved by another session, until it is applied again or answered.
     pending_claim: Option<usize>,
-    /// Polls that were answered without the log.
+    /// The reserves that got `TIMED_OUT` without a log entry.
     unlogged_polls: BTreeSet<usize>,
     closed: bool,
 }
@@ -70,7 +82,7 @@ fn summarize(reply: &CommandReply) -> ReplySummary {
 }
 
 impl InvariantChecker {
-    /// A client's connection has become a session; `first` is the next command of its script.
+    /// Registers a new session. `first_index` is the position in the client's script at which the session starts.
     pub(crate) fn on_connected(
         &mut self,
         session: SessionId,
@@ -97,11 +109,8 @@ impl InvariantChecker {
         );
     }
 
-    /// Holds an entry that was committed against everything known.
-    ///
-    /// # Errors
-    ///
-    /// The promise that is broken.
+    /// Checks a committed entry and the state of `machine` after it. The first `timer_events` events of `outcome` were
+    /// caused by timers.
     pub(crate) fn on_committed(
         &mut self,
         setup: &Setup,
@@ -116,7 +125,8 @@ impl InvariantChecker {
             EntryContent::Batches(items) => batches.extend(items),
             EntryContent::Leader(items) => commands = items,
         }
-        // Timers fire before the entry's commands, and may still serve an origin that the entry suspends.
+        // Timers fire before the entry's commands, so they may still give a job to an incarnation that the entry
+        // suspends.
         let (timers, command_events) = outcome
             .events
             .split_at(timer_events.min(outcome.events.len()));
@@ -149,8 +159,8 @@ impl InvariantChecker {
                     seq,
                     status,
                 } => {
-                    // Batches that are refused and carried out bear the same names; they come in
-                    // the order of the entry.
+                    // An entry can contain a batch twice. Events follow the order of the entry, so each belongs to the
+                    // first unmatched batch.
                     let index = batches
                         .iter()
                         .position(|batch| (batch.incarnation, batch.seq) == (*incarnation, *seq));
@@ -279,7 +289,8 @@ impl InvariantChecker {
                 summary.1
             ));
         }
-        // Its end may stand behind this in the same batch; `look` sees who holds after it.
+        // The session may be closed later in the same batch. `check_machine` verifies afterwards that a closed session
+        // holds no job.
         if let Some(record) = self.sessions.get_mut(&session)
             && let Some(index) = record.blocked.pop_front()
         {
@@ -288,7 +299,7 @@ impl InvariantChecker {
         Ok(())
     }
 
-    /// What holds of the machine after every entry.
+    /// Checks the invariants of the machine's state after an entry.
     fn check_machine(&self, machine: &Machine) -> Result<(), String> {
         machine
             .check()
@@ -337,12 +348,8 @@ impl InvariantChecker {
         Ok(())
     }
 
-    /// A client has heard an answer. `half` says that it has shut its sending side, `unknown` that
-    /// its connection closes with this word.
-    ///
-    /// # Errors
-    ///
-    /// The promise that is broken.
+    /// Checks a reply that a client has received. `outcome_unknown` means that the node closes the connection after the
+    /// reply, because a command may still take effect.
     pub(crate) fn on_reply(
         &mut self,
         setup: &Setup,
@@ -380,7 +387,8 @@ impl InvariantChecker {
                 return Ok(());
             }
             "USING" if *command == ScriptCommand::Use => return Ok(()),
-            // A poll may be answered without the log; whoever reads checks that it is no lie.
+            // A poll, or a reserve after a half-close, may time out without a log entry. For a poll,
+            // `World::complete_polls` checks that this was justified.
             "TIMED_OUT"
                 if (*command == ScriptCommand::Poll
                     || (half_closed && *command == ScriptCommand::Reserve))
@@ -390,7 +398,8 @@ impl InvariantChecker {
                 record.unlogged_polls.insert(index);
                 return Ok(());
             }
-            // It was given a job when nobody seemed to be there any more.
+            // The reserve got a job after the client had half-closed. The node replies `TIMED_OUT` and releases the job
+            // when the session ends.
             "TIMED_OUT" if half_closed && outcome.is_some_and(|reply| reply.0 == "RESERVED") => {
                 return Ok(());
             }
@@ -409,8 +418,8 @@ impl InvariantChecker {
         Ok(())
     }
 
-    /// Forgets origins of a node that ended so long before its run `below` that nothing of them can
-    /// be under way.
+    /// Forgets the node's ended incarnations that are more than two epochs before `current_epoch`. Their batches are
+    /// assumed to be no longer in flight.
     pub(crate) fn forget_old_incarnations(
         &mut self,
         node: trellis_types::NodeId,
@@ -423,8 +432,11 @@ impl InvariantChecker {
 }
 
 impl SessionRecord {
-    /// A job is not this session's any more, and what it got it for is asked once more. That its client was
-    /// not told shows in the job's count.
+    /// Records that the session has lost `job`, and returns the index of the command that reserved it, which may now be
+    /// applied again.
+    ///
+    /// Returns `None` if there is no such command or the client has already received its reply. In the latter case, a
+    /// revocation is caught by the check of the job's reserve count.
     fn on_revoked(&mut self, job: u64) -> Option<usize> {
         let is_reservation = |(_, reply): &(&usize, &ReplySummary)| **reply == ("RESERVED", job);
         let (&index, _) = self.outcomes.iter().rev().find(is_reservation)?;
@@ -436,7 +448,9 @@ impl SessionRecord {
         Some(index)
     }
 
-    /// Which of the client's commands this is.
+    /// Returns the index of `command` in the client's script. A put carries the index in its body, and a reserve that
+    /// may block carries it in its timeout. Any other command is matched to the next one of its kind that may still be
+    /// applied.
     fn script_index(&self, setup: &Setup, command: &Command) -> Option<usize> {
         let script = &setup.scripts[self.node][self.client];
         let find_next = |is_match: &dyn Fn(ScriptCommand) -> bool| {
@@ -476,7 +490,8 @@ impl SessionRecord {
         }
     }
 
-    /// The log carries a command out: not twice, and none before it may be missing.
+    /// Checks that the command at `index` is not applied twice or ahead of an earlier command, and records it as
+    /// applied.
     fn check_order(
         &mut self,
         setup: &Setup,
@@ -511,7 +526,8 @@ impl SessionRecord {
             if !item.is_logged() && *item != ScriptCommand::Poll {
                 continue;
             }
-            // The error of an overdue command can be queued behind a withheld job. The client must then get that error.
+            // The error for a timed-out command can be queued after a `RESERVED` reply that awaits the delivery lease.
+            // Only then may the log skip a command whose client has no error yet.
             let is_queued = self
                 .outcomes
                 .get(&self.next_to_answer)

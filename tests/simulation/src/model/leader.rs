@@ -1,3 +1,5 @@
+//! The leader's transitions: proposals, delivery leases, commits and elections.
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use trellis_node::model::{ModelBatcher, ModelDeliveryLeases, ModelSessionTable};
@@ -11,9 +13,8 @@ use super::{
     world::{CommittedEntry, Leadership, UncommittedEntry, World, entry_fingerprint, node_id},
 };
 
-/// What leaders do, and what becomes of their log.
 impl World {
-    /// Cluster time as a leader stamps it.
+    /// Returns the timestamp that a leader gives to a new entry.
     pub(crate) fn cluster_time(&self) -> Timestamp {
         Timestamp(self.long_jumps * LONG_JUMP_MS + self.short_jumps * SHORT_JUMP_MS)
     }
@@ -24,7 +25,7 @@ impl World {
             content,
         };
         let node_state = &mut self.nodes[leader];
-        // A log that contradicts what is committed goes nowhere.
+        // A deposed leader whose log has diverged can never commit the entry, so it is discarded.
         if let Some(leadership) = &node_state.leadership
             && !node_state.log_diverged
         {
@@ -36,6 +37,9 @@ impl World {
         }
     }
 
+    /// Appends a leader command. If it opens an incarnation while the node has an open one, the entry first suspends
+    /// that one and revokes its undelivered reservations. If that one is older, the entry also orphans its other
+    /// reservations.
     pub(super) fn propose_command(&mut self, leader: usize, command: LeaderCommand) {
         let mut commands = Vec::new();
         if let LeaderCommand::OpenIncarnation(incarnation) = command
@@ -55,7 +59,8 @@ impl World {
         self.append(leader, EntryContent::Leader(commands));
     }
 
-    /// An origin is given up, for a while or for good: what no client of it was told of goes to others.
+    /// Proposes to suspend or expire the node's open incarnation. The same entry revokes the reservations that were
+    /// made after its delivery lease expired.
     pub(super) fn suspend_or_expire(
         &mut self,
         leader: usize,
@@ -73,6 +78,8 @@ impl World {
         }
     }
 
+    /// Revokes the delivery lease, and returns the commands that suspend the incarnation and revoke its later
+    /// reservations.
     fn suspend_and_revoke(
         &mut self,
         leader: usize,
@@ -103,7 +110,7 @@ impl World {
         );
     }
 
-    /// A leader's ping says how far a node may go in telling its clients.
+    /// Delivers a ping that extends the node's delivery lease.
     pub(super) fn grant_lease(&mut self, leader: usize, node: usize, setup: &Setup) {
         let Some((leases, incarnation, lease)) = self.next_lease(leader, node, setup) else {
             return;
@@ -117,8 +124,11 @@ impl World {
         }
     }
 
-    /// What the next ping of a leader would say, if that is news to the node and counts there already;
-    /// and what the leader knows then.
+    /// Returns the leader's leases after its next ping to the node, the incarnation that receives the ping, and the
+    /// term and expiry of the lease in it.
+    ///
+    /// Returns `None` unless the lease is newer than the node's and the node has applied the index that the lease
+    /// requires.
     pub(super) fn next_lease(
         &self,
         leader: usize,
@@ -153,7 +163,8 @@ impl World {
         ))
     }
 
-    /// What a leader learns from an entry of its own term that it has applied.
+    /// If `leader` leads the term of the entry that it has just applied, reports the entry's resumes to its delivery
+    /// leases.
     pub(super) fn on_leader_applied(&mut self, leader: usize, committed: &CommittedEntry) {
         let node_state = &mut self.nodes[leader];
         let Some(leadership) = &mut node_state.leadership else {
@@ -181,6 +192,7 @@ impl World {
         }
     }
 
+    /// Appends an entry with queued batches, and returns the incarnations that sent them.
     pub(super) fn propose(&mut self, leader: usize) -> Vec<IncarnationId> {
         let entry = match &mut self.nodes[leader].leadership {
             Some(leadership) => leadership.batcher.next_entry(),
@@ -262,13 +274,15 @@ impl World {
                     node.suffix.pop_front();
                 }
                 _ => {
-                    // Overwritten, or not there yet.
+                    // The node's uncommitted entries, if it has any, conflict with the committed one.
                     node.suffix.clear();
                     node.log_diverged = node.leadership.is_some();
                 }
             }
         }
         let (machine, outcome) = apply::apply(&self.committed_machine, &entry, setup.dropped_rule)?;
+        // Count the events that timers cause, by applying only a tick to a copy. They precede the events of the entry's
+        // commands.
         let timer_events = match self
             .committed_machine
             .next_due()
@@ -301,7 +315,8 @@ impl World {
             events: outcome.events,
             machine: self.committed_machine.clone(),
         }));
-        // Where nobody is served it makes no difference when a node applies.
+        // A node without sessions applies at once. The timing cannot affect a client, and this reduces the number of
+        // states.
         for node in 0..NODES {
             while self.nodes[node].applied < self.log_len()
                 && (setup.is_idle(node)
@@ -341,7 +356,7 @@ impl World {
         });
     }
 
-    /// Leads no more.
+    /// Ends the node's leadership, if it has one, and lets it follow the committed log again.
     pub(super) fn step_down(&mut self, node: usize) {
         let node_state = &mut self.nodes[node];
         node_state.leadership = None;

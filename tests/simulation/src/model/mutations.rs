@@ -1,27 +1,28 @@
+//! Mutation testing of the model checker: dropping any rule of the protocol must cause a violation.
+
 use std::time::{Duration, Instant};
 
 use super::{Rule, Violation, explore, scenarios, walk};
 
-/// How the loss of a rule was noticed.
+/// The result of [`run_mutation`].
 pub struct MutationResult {
     /// The rule that was dropped.
     pub rule: Rule,
-    /// `walk` or the scenario, if it was noticed at all.
+    /// "walk" or the name of the scenario that found a violation, or `None` if none did.
     pub caught_by: Option<String>,
-    /// The seed of the walk, if it was one.
+    /// The seed of the random walk that found the violation.
     pub seed: Option<u64>,
-    /// Walks or states that it took.
+    /// The number of states visited if a scenario found the violation, and otherwise the number of walks.
     pub attempts: u64,
-    /// Steps that it took.
+    /// The number of steps in those states or walks.
     pub steps: u64,
-    /// How long it took.
+    /// The total duration of the search.
     pub elapsed: Duration,
-    /// What was broken.
     pub violation: Option<Violation>,
 }
 
-/// Drops a rule and looks for what comes of it: by walks for `time`, then in every scenario for as
-/// long.
+/// Drops `rule` and searches for a violation: first by random walks for `time_limit`, then in each scenario for the
+/// same time.
 pub fn run_mutation(rule: Rule, seed: u64, time_limit: Duration) -> MutationResult {
     let start = Instant::now();
     let walk_result = walk(seed, Some(rule), u64::MAX, time_limit);

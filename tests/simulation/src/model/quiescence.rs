@@ -1,3 +1,5 @@
+//! The work that follows each step, the completion of polls, and the conditions that a quiescent world must meet.
+
 use std::sync::Arc;
 
 use trellis_node::{CloseReason, model::ClientOutput};
@@ -9,9 +11,9 @@ use super::{
     world::{WaitingPoll, World, incarnation_id, node_id},
 };
 
-/// What follows from anything, and what must hold then.
 impl World {
-    /// What follows from anything at a node: clients hear, polls turn up, a new run is drawn.
+    /// Runs the node's pending effects until none remain: delivers replies to clients, queues new polls, and starts a
+    /// new incarnation if the node is fenced.
     pub(super) fn run_effects(&mut self, node: usize, setup: &Setup) -> Result<(), String> {
         loop {
             let log_len = self.log_len();
@@ -69,6 +71,7 @@ impl World {
         }
     }
 
+    /// Passes replies and session closures to the clients, and checks each one.
     pub(super) fn deliver_outputs(
         &mut self,
         node: usize,
@@ -128,6 +131,7 @@ impl World {
         Ok(())
     }
 
+    /// Completes the polls whose read index the node has applied, and checks that each `TIMED_OUT` is linearizable.
     pub(super) fn complete_polls(&mut self, node: usize, setup: &Setup) -> Result<(), String> {
         let skips_read_index = setup.drops(Rule::PollReadIndex);
         let log_len = self.log_len();
@@ -152,7 +156,7 @@ impl World {
             .collect();
         table.polls = ready.into_iter().map(|pending| pending.poll).collect();
         table.submit_ready_polls(&node_state.machine, node_state.now);
-        // What turned up meanwhile waits for an index of its own.
+        // A poll that has started in this step must wait for its own read index.
         let (timed_out, new_polls): (Vec<_>, Vec<_>) = std::mem::take(&mut table.polls)
             .into_iter()
             .partition(|poll| started_at.iter().any(|(key, _)| *key == poll.key()));
@@ -166,7 +170,7 @@ impl World {
             .collect();
         table.time_out_polls(timed_out, node_state.now);
         for (started_at, tubes) in tubes {
-            // True at some moment between the question and the answer, or a lie.
+            // `TIMED_OUT` is correct only if no job was ready at some point between the request and the reply.
             let earliest = started_at.max(self.trimmed);
             if (earliest..=log_len).all(|len| self.machine_at(len).would_reserve(&tubes)) {
                 return Err(format!(
@@ -177,7 +181,8 @@ impl World {
         Ok(())
     }
 
-    /// Forgets what every node has applied, and streams that nobody reads or writes.
+    /// Removes the entries that every node has applied, the streams that are closed at both ends, and the checker's
+    /// record of old incarnations.
     pub(super) fn trim(&mut self) {
         for node in 0..NODES {
             let served: Vec<bool> = self.nodes[node]
@@ -206,11 +211,8 @@ impl World {
         }
     }
 
-    /// What must hold when nothing happens by itself any more.
-    ///
-    /// # Errors
-    ///
-    /// The promise that is broken.
+    /// Checks a quiescent world. Each node must have an open incarnation and no unfinished request except blocked
+    /// reserves, and its sessions and tube references must agree with the committed state.
     pub fn check_quiescent(&self) -> Result<(), String> {
         for node in 0..NODES {
             self.check_node_quiescent(node)

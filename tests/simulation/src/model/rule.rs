@@ -1,75 +1,79 @@
+//! The rules of the protocol that mutation testing can drop.
+
 use clap::ValueEnum;
 
-/// A rule of the protocol that can be dropped, to see that something notices.
+/// A rule of the protocol (design 5 to 7). Dropping it must cause a violation.
 ///
-/// Rules of the machine are dropped by [`law`](super::law), which stands between the log and the
-/// real machine; rules of an origin by the real origin's `model` feature; rules of the leader and
-/// of streams where this model plays them.
+/// The `apply` module drops the rules of the state machine. Those of the session table are dropped through the node's
+/// `model` feature, and those of the leader and its streams in the model's own transitions.
 ///
-/// Not among them, because others make up for them: that a leader which steps down forgets what it had
-/// queued (dedupe and the refusal of holes do), and that at the end of an origin all waits go before any
-/// hold returns (it is suspended first). Source: design 5 to 7.
+/// Two rules are not listed, because other rules mask their absence:
+///
+/// - A leader that steps down discards its queued batches. The state machine would skip duplicates and reject gaps
+///   anyway.
+/// - When an incarnation ends, its blocked reserves are removed before its reservations are released. It is suspended
+///   first, so they would get no job anyway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
 pub enum Rule {
-    /// Once handed to any leader, a batch's seq and bytes never change.
+    /// Once a batch has been sent to a leader, its sequence number and bytes never change.
     Immutable,
-    /// A batch that would leave a hole is refused.
+    /// A batch that would leave a gap in the sequence numbers is rejected.
     Holes,
-    /// A batch that was carried out before is skipped.
+    /// A batch that has already been applied is skipped.
     Dedupe,
-    /// Batches of an origin that is not open are refused: only OpenOrigin makes origins.
+    /// A batch of an incarnation that is not open is rejected.
     Unopened,
-    /// CloseSession is never Skipped.
+    /// `CloseSession` is never skipped.
     ExemptClose,
-    /// EndWait is never Skipped.
+    /// `CancelReserve` is never skipped.
     ExemptEndWait,
-    /// TubeRef is never Skipped.
+    /// `TubeRef` is never skipped.
     ExemptTubeRef,
-    /// Once a command of a session is Skipped, all later ones in that batch are.
+    /// After a command of a session is skipped, its later commands in that batch are skipped too.
     AllLater,
-    /// Nothing of a session is sent in a later batch while a reserve of it may be parked.
+    /// While a reserve may be blocked, its session submits no request in a later batch.
     HoldBack,
-    /// OpenOrigin with a run not above the highest known is ignored.
+    /// `OpenIncarnation` is ignored unless its epoch is above the node's highest epoch.
     HigherRun,
-    /// The highest run is remembered when its origin ends.
+    /// A node's highest epoch is remembered after its incarnation ends.
     HighestRemembered,
-    /// A repeated OpenOrigin changes nothing.
+    /// A repeated `OpenIncarnation` has no effect.
     RepeatedOpen,
-    /// ResumeOrigin offers ready jobs to the origin's waiters.
+    /// `ResumeIncarnation` offers ready jobs to the incarnation's blocked reserves.
     ResumeOffers,
-    /// Waiters of a suspended origin are passed over, and its reserves park.
+    /// The blocked reserves of a suspended incarnation get no jobs, and its new reserves block.
     PassedOver,
-    /// At CloseSession the wait goes before the holds return.
+    /// `CloseSession` removes the session's blocked reserve before it releases its reservations.
     CloseWaitFirst,
-    /// When an entry fails, every origin with a batch in it is told.
+    /// When a proposal fails, the streams of all incarnations with a batch in it are reset, not only the first.
     DoubtEvery,
-    /// When an entry fails, its origins are told at all.
+    /// When a proposal fails, the streams that contributed to it are reset.
     Doubt,
-    /// A new stream starts by sending again everything that is not applied.
+    /// A new stream first resends all unapplied batches.
     ResendAll,
-    /// What a half-closed session submits after its EndWait carries time-out 0.
+    /// A reserve that a half-closed session submits after its `CancelReserve` has a timeout of zero.
     HalfClosedPolls,
-    /// A node whose state a snapshot replaced fences.
+    /// A node fences itself when a snapshot replaces its state.
     SnapshotFences,
-    /// A poll is answered without the log only from state as new as a read index.
+    /// A poll gets `TIMED_OUT` without a log entry only after the node has applied a read index.
     PollReadIndex,
-    /// A USING is answered at once only if no TubeRef of that tube is outstanding.
+    /// `use` is answered at once only if no `TubeRef` for that tube is unapplied.
     SureReference,
-    /// Listeners open when the node has applied its own OpenOrigin.
+    /// A node accepts clients only after it has applied its own `OpenIncarnation`.
     OpenWhenApplied,
-    /// A client is told only of jobs that were reserved within its node's delivery lease.
+    /// A node reports a reservation to its client only if its delivery lease covers it.
     DeliveryLease,
-    /// A delivery lease that was withdrawn is not extended before the resume behind it is applied.
+    /// A revoked delivery lease is not extended until a later resume has been applied.
     LeaseWithdrawn,
 }
 
 impl Rule {
-    /// All of them, in the order of the table.
+    /// Returns all rules, in the order of declaration.
     pub fn all() -> &'static [Self] {
         Self::value_variants()
     }
 
-    /// Its name on the command line.
+    /// Returns the rule's name as `--drop` accepts it.
     pub fn name(self) -> String {
         self.to_possible_value()
             .map(|value| value.get_name().to_owned())

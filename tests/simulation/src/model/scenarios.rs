@@ -1,18 +1,18 @@
+//! The built-in scenarios for the exhaustive search.
+
 use super::{
     FaultBudget, Setup,
     setup::ScriptCommand::{self, Delete, Poll, Put, Release, Reserve, ReserveJob, Use},
 };
 
-/// A small world that is explored to its end.
+/// A named setup that is small enough for an exhaustive search.
 pub struct Scenario {
-    /// Its name on the command line.
+    /// The name that `--scenario` accepts.
     pub name: &'static str,
-    /// What it is.
     pub setup: Setup,
 }
 
-/// Everything that two nodes can do to each other with one or two commands a client and one or two
-/// things going wrong, by what goes wrong.
+/// Returns all scenarios. Each combines short client scripts with a few faults.
 pub fn scenarios() -> Vec<Scenario> {
     let no_faults = FaultBudget::default();
     vec![
@@ -230,7 +230,7 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// Scripts are those of both clients of the first node, then of the second.
+/// `scripts` lists the scripts of the first node's two clients, then those of the second node's.
 fn scenario(name: &'static str, scripts: [&[ScriptCommand]; 4], faults: FaultBudget) -> Scenario {
     let [a, b, c, d] = scripts.map(<[ScriptCommand]>::to_vec);
     Scenario {

@@ -1,3 +1,5 @@
+//! The configuration of a model run: the clients' scripts, the fault budget and the size limits.
+
 use trellis_types::{ConnectionId, JobId, Priority, Seconds, TubeName};
 
 use bytes::Bytes;
@@ -5,42 +7,40 @@ use trellis_wire::beanstalk::Request;
 
 use super::Rule;
 
-/// Nodes of a world.
+/// The number of nodes in the model.
 pub const NODES: usize = 2;
-/// Clients of each node.
+/// The number of clients per node.
 pub const CLIENTS: usize = 2;
-/// Time-outs of reserves start here, so that each names its command; a leap of time is longer.
+/// The timeout, in seconds, of a reserve at index 0 of a script. The checker recovers a reserve's index from its
+/// timeout.
 pub(crate) const TIMEOUT_BASE: u32 = 10_000;
-/// How far apart those of two commands are. Who asks again after a while asks for less time.
+/// The increase of a reserve's timeout per script index, in seconds. A resubmitted reserve has only the remainder of
+/// its timeout, so the step must be large enough for the checker to round it up.
 pub(crate) const TIMEOUT_STEP: u32 = 1_000;
-/// A silence that is longer than any delivery lease, in milliseconds.
+/// A jump of cluster time that is longer than a delivery lease.
 pub(crate) const SHORT_JUMP_MS: u64 = 1_000;
-/// Longer than any TTR or time-out of a world, in milliseconds.
+/// A jump of cluster time that is longer than any TTR or reserve timeout in the model.
 pub(crate) const LONG_JUMP_MS: u64 = 100_000_000;
 
-/// What a client says.
+/// A beanstalkd command in a client's script. A number is a job ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ScriptCommand {
-    /// A put.
     Put,
-    /// A reserve that may park.
+    /// A `reserve-with-timeout` with a long timeout, which may block.
     Reserve,
     /// A `reserve-with-timeout 0`.
     Poll,
-    /// A `reserve-job`.
     ReserveJob(u64),
-    /// A delete.
     Delete(u64),
-    /// A release.
     Release(u64),
-    /// A `use` of another tube.
+    /// A `use` of a tube other than the default one.
     Use,
-    /// A `quit`.
     Quit,
 }
 
 impl ScriptCommand {
-    /// The request; as the client's command number `index`, which it carries where there is room.
+    /// Builds the request for position `index` of a client's script. A put encodes the index in its body, and
+    /// [`Self::Reserve`] in its timeout.
     pub(crate) fn request(self, node: usize, client: usize, index: usize) -> Request {
         match self {
             Self::Put => Request::Put {
@@ -65,65 +65,63 @@ impl ScriptCommand {
         }
     }
 
-    /// Whether it always goes through the log as a command of its session.
+    /// Returns whether the command normally enters the log as a command of its session.
     pub(crate) fn is_logged(self) -> bool {
         !matches!(self, Self::Poll | Self::Use | Self::Quit)
     }
 }
 
-/// The tube of [`Word::Use`].
+/// Returns the tube that [`ScriptCommand::Use`] selects.
 pub(crate) fn other_tube() -> TubeName {
     TubeName::parse(b"a").unwrap_or_else(|_| TubeName::default_tube())
 }
 
-/// The session of an origin's own commands.
+/// The connection ID of the commands that a node submits for itself, such as `TubeRef`.
 pub(crate) const NO_CONNECTION: ConnectionId = ConnectionId(0);
 
-/// How often each fault may happen.
+/// The number of times that each kind of fault may occur.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FaultBudget {
-    /// Elections although there is a leader.
+    /// Elections that depose a current leader.
     pub elections: u8,
-    /// Crashes of a node.
     pub crashes: u8,
-    /// Breaks of a stream.
+    /// Network faults that break a forward stream.
     pub stream_breaks: u8,
-    /// Proposals that fail, in the log or not.
+    /// Proposals that fail, whether or not their entry was appended.
     pub failed_proposals: u8,
     /// Snapshots that replace a node's state.
     pub snapshots: u8,
-    /// Times that a leader loses sight of an origin.
+    /// Times that a leader marks a live node as unreachable.
     pub unreachable_nodes: u8,
-    /// Suspensions of an absent origin.
+    /// Suspensions of an unreachable node's incarnation.
     pub suspensions: u8,
-    /// Expiries of an absent origin.
+    /// Expiries of an unreachable node's incarnation.
     pub expiries: u8,
-    /// Fences for want of a leader.
+    /// Times that a node fences itself because it has no contact with a leader.
     pub fences: u8,
-    /// Leaps of time, over all TTRs and time-outs.
+    /// Jumps of cluster time past all TTRs and reserve timeouts.
     pub long_jumps: u8,
-    /// Moments that last longer than a delivery lease.
+    /// Jumps of cluster time past the end of a delivery lease.
     pub short_jumps: u8,
-    /// Disconnects.
+    /// Clients that close their connection.
     pub disconnects: u8,
-    /// Half-closes, whether the input is used up or not.
+    /// Clients that half-close their connection, with or without unread input.
     pub half_closes: u8,
-    /// Late OpenOrigins.
+    /// Late `OpenIncarnation` commands, for a node's current epoch or an earlier one.
     pub late_opens: u8,
-    /// Commit time-outs on a node.
+    /// Times that a node's clock advances past the commit timeout.
     pub commit_timeouts: u8,
 }
 
-/// A small world to be explored.
+/// The configuration of one exhaustive search or random walk.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Setup {
-    /// What each client of each node says.
+    /// The commands that each client sends, indexed by node and then by client.
     pub scripts: [[Vec<ScriptCommand>; CLIENTS]; NODES],
-    /// What may go wrong.
     pub faults: FaultBudget,
-    /// Commands of one client that may be unanswered.
+    /// The maximum number of commands that a client pipelines.
     pub unanswered_max: usize,
-    /// Entries of one node that may be uncommitted.
+    /// A leader proposes only while it has fewer uncommitted entries than this.
     pub uncommitted_max: usize,
     /// The rule that is dropped, if any.
     pub dropped_rule: Option<Rule>,
@@ -134,7 +132,8 @@ impl Setup {
         self.dropped_rule == Some(rule)
     }
 
-    /// Whether nothing can happen to sessions of that node.
+    /// Returns whether the node's clients have no commands and the setup allows no snapshots. The time at which such a
+    /// node applies an entry does not matter.
     pub(crate) fn is_idle(&self, node: usize) -> bool {
         self.scripts[node].iter().all(Vec::is_empty) && self.faults.snapshots == 0
     }

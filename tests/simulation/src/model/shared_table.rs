@@ -1,3 +1,5 @@
+//! A copy-on-write session table.
+
 use std::{
     hash::{DefaultHasher, Hasher},
     ops::{Deref, DerefMut},
@@ -6,7 +8,8 @@ use std::{
 
 use trellis_node::model::ModelSessionTable;
 
-/// An origin that worlds share until one of them changes it: most steps change one of them or none.
+/// A session table that cloned worlds share until one of them changes it. Most steps change at most one table, so this
+/// saves copying and hashing the other.
 #[derive(Clone)]
 pub(crate) struct SharedTable {
     table: Arc<ModelSessionTable>,
@@ -21,7 +24,7 @@ impl SharedTable {
         }
     }
 
-    /// Its fingerprint.
+    /// Returns the table's fingerprint, which is cached until the next mutable access.
     pub(crate) fn cached_fingerprint(&self) -> u64 {
         *self.fingerprint.get_or_init(|| {
             let mut hash = DefaultHasher::new();

@@ -1,3 +1,5 @@
+//! Executes one [`Action`], and implements the transitions of clients, streams and nodes.
+
 use std::sync::Arc;
 
 use trellis_node::model::{ModelDeliveryLeases, ModelSessionTable};
@@ -12,15 +14,11 @@ use super::{
     world::{Client, Stream, World, incarnation_id, start_instant},
 };
 
-/// How long a command may wait, and a little more, in milliseconds.
+/// A time slightly longer than the commit timeout of 5 s.
 const PAST_COMMIT_TIMEOUT_MS: u64 = 6_000;
 
 impl World {
-    /// Lets something happen.
-    ///
-    /// # Errors
-    ///
-    /// The promise that is broken by it.
+    /// Executes an enabled action and the effects that follow from it. Returns an error if an invariant is violated.
     pub fn step(&mut self, action: Action, setup: &Setup) -> Result<(), String> {
         match action {
             Action::SendCommand(node, client) => self.send_command(node, client, setup),
@@ -246,7 +244,7 @@ impl World {
         };
         table.forwarder_awake = true;
         let resets_at_open = table.stream_resets();
-        // The new one takes the place of the old one, if it is the same leader's.
+        // The new stream replaces any earlier one from this incarnation to the same leader.
         node_state
             .streams
             .retain(|old| (old.leader, old.incarnation) != (leader, incarnation));
@@ -265,7 +263,7 @@ impl World {
         }
     }
 
-    /// The origin writes to its stream no more.
+    /// Closes the node's end of its streams. All leaders then consider the node unreachable.
     fn end_stream(&mut self, node: usize) {
         for stream in &mut self.nodes[node].streams {
             stream.sender_open = false;
@@ -305,7 +303,8 @@ impl World {
                 .events
                 .iter()
                 .any(|event| matches!(event, Event::Ended(ended) if Some(*ended) == incarnation));
-            // More had been sent behind a reserve than can be put in order again.
+            // The node may close a session that loses a withheld reservation, if commands after the reserve were
+            // already submitted.
             let lost_reservation = committed.events.iter().any(|event| {
                 matches!(event, Event::Revoked { session, .. } | Event::TakenOver { session, .. } if Some(session.incarnation) == incarnation)
             });
@@ -332,8 +331,8 @@ impl World {
         node_state.machine = machine;
     }
 
-    /// What nobody has of a process that died is gone; its state is somewhere at or behind what
-    /// is committed, and replaying the log tells nobody anything.
+    /// Crashes the node. Its state machine moves to the end of the committed log at once, because replaying entries
+    /// after a restart produces no replies.
     fn crash(&mut self, node: usize) {
         self.faults_left.crashes -= 1;
         self.end_stream(node);
@@ -369,7 +368,8 @@ impl World {
 }
 
 impl Client {
-    /// Its connection is gone; it may come back and say the rest of its script.
+    /// Resets the connection state. Unless the client has half-closed or departed, it may reconnect and continue its
+    /// script.
     pub(super) fn on_connection_lost(&mut self) {
         *self = Self {
             connection: None,

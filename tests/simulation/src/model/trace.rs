@@ -1,25 +1,27 @@
+//! Counterexamples: shrinking, replaying and printing the actions that lead to a violation.
+
 use std::fmt;
 
 use super::{Action, Setup, World, drain::drain};
 
-/// A promise that is broken, and how it came to it.
+/// A violated invariant, with the actions that lead to it.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// The world it happened in.
     pub setup: Setup,
-    /// What happened, as short as it could be made.
+    /// The trace from the initial state, after shrinking.
     pub actions: Vec<Action>,
-    /// The promise.
+    /// A description that starts with the kind of violation and a colon.
     pub message: String,
 }
 
-/// The first word of a breach: breaches of one kind start with the same.
+/// Returns the part of a violation's message before the first colon, such as `DOUBLE`.
 pub fn violation_kind(message: &str) -> &str {
     message.split(':').next().unwrap_or(message)
 }
 
 impl Violation {
-    /// Leaves out whatever is not needed for a breach of the same kind.
+    /// Shortens the trace by removing chunks of decreasing length, as long as a replay still ends in the same kind of
+    /// violation.
     pub(crate) fn shrink(mut self) -> Self {
         let kind = violation_kind(&self.message).to_owned();
         let mut chunk_len = self.actions.len();
@@ -49,8 +51,8 @@ impl Violation {
     }
 }
 
-/// Does what of `actions` can be done, then lets the world come to rest. What was done, and the
-/// breach, if there is one.
+/// Executes those of `actions` that are enabled when their turn comes, then drains the world. If an invariant is
+/// violated, returns the executed actions and the message.
 fn replay(setup: &Setup, actions: &[Action]) -> Option<(Vec<Action>, String)> {
     let mut world = World::new(setup);
     let mut trace = Vec::new();

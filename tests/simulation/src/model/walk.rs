@@ -1,3 +1,5 @@
+//! Random walks through setups that are too large for an exhaustive search.
+
 use std::time::{Duration, Instant};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -8,19 +10,19 @@ use super::{
     setup::{CLIENTS, NODES},
 };
 
-/// What some walks have come to.
+/// The result of [`walk`].
 #[derive(Debug)]
 pub struct WalkResult {
-    /// How many.
+    /// The number of walks taken.
     pub walks: u64,
-    /// Steps of all of them.
+    /// The total number of steps in all walks.
     pub steps: u64,
-    /// The first breach, and the seed of its walk.
+    /// The seed of the first walk that violated an invariant, and the violation.
     pub violation: Option<(u64, Violation)>,
 }
 
-/// Walks at random through random worlds, each walk by a seed of its own: `seed`, `seed` + 1 …
-/// Ends with the first breach, after `time`, or after `walks_max` walks.
+/// Takes random walks with consecutive seeds, starting at `seed`. Each seed also determines its walk's setup. Stops at
+/// the first violation, after `walks_max` walks, or after `time_limit`.
 pub fn walk(
     seed: u64,
     dropped_rule: Option<Rule>,
@@ -51,7 +53,8 @@ pub fn walk(
     result
 }
 
-/// One walk: what happened, and the breach, if there is one.
+/// Takes one walk and then drains the world. Returns the actions, the message of a violation if there was one, and the
+/// setup.
 fn walk_once(seed: u64, dropped_rule: Option<Rule>) -> (Vec<Action>, Option<String>, Setup) {
     let mut random = StdRng::seed_from_u64(seed);
     let setup = random_setup(&mut random, dropped_rule);
@@ -94,7 +97,7 @@ fn walk_once(seed: u64, dropped_rule: Option<Rule>) -> (Vec<Action>, Option<Stri
     (trace, message, setup)
 }
 
-/// The world of the walk with that seed.
+/// Returns the setup that the walk with this seed uses.
 pub fn setup_for_seed(seed: u64, dropped_rule: Option<Rule>) -> Setup {
     random_setup(&mut StdRng::seed_from_u64(seed), dropped_rule)
 }
@@ -125,7 +128,7 @@ fn random_setup(random: &mut StdRng, dropped_rule: Option<Rule>) -> Setup {
         late_opens: random_count(),
         commit_timeouts: random_count(),
     };
-    // What ends all sessions hides what else might go wrong.
+    // Faults that end all of a node's sessions can mask other bugs, so many setups leave them out.
     if random.random() {
         faults.crashes = 0;
         faults.snapshots = 0;

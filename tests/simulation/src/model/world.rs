@@ -1,3 +1,5 @@
+//! The state of the model, and its fingerprint.
+
 use std::{
     collections::{BTreeSet, VecDeque},
     hash::{DefaultHasher, Hash, Hasher},
@@ -16,40 +18,40 @@ use super::{
     shared_table::SharedTable,
 };
 
-/// Everything there is at one moment: nodes, streams, the log, clients.
+/// One state of the model: the nodes with their streams and clients, and the log.
 ///
-/// Raft is one log: what is committed, and of each node a suffix that is not. Whoever is elected
-/// keeps some prefix of somebody's suffix.
+/// Raft is reduced to one committed log and a suffix of uncommitted entries on each node. A new leader starts with a
+/// prefix of some node's suffix.
 #[derive(Clone)]
 pub struct World {
     pub(crate) nodes: [Node; NODES],
     pub(crate) term: u64,
-    /// What is committed and not applied by every node.
+    /// The committed entries that at least one node has not applied.
     pub(crate) log: VecDeque<Arc<CommittedEntry>>,
-    /// How many entries came before.
+    /// The number of committed entries that were removed from the front of `log`.
     pub(crate) trimmed: usize,
-    /// The machine after all of it.
+    /// The state machine after all committed entries.
     pub(crate) committed_machine: Arc<Machine>,
     pub(crate) checker: Arc<InvariantChecker>,
     pub(crate) faults_left: FaultBudget,
-    /// How often time has leapt.
+    /// The number of long jumps of cluster time, including one for the initial state.
     pub(crate) long_jumps: u64,
-    /// How often time has gone on by more than a delivery lease.
+    /// The number of short jumps of cluster time.
     pub(crate) short_jumps: u64,
     pub(crate) last_stream_id: u64,
 }
 
-/// An entry in the log for ever.
+/// A committed entry, with the result of applying it.
 pub(crate) struct CommittedEntry {
     pub(crate) fingerprint: u64,
     pub(crate) term: u64,
     pub(crate) entry: Arc<Entry>,
     pub(crate) events: Vec<Event>,
-    /// The machine that has applied it.
+    /// The state machine after this entry.
     pub(crate) machine: Arc<Machine>,
 }
 
-/// An entry that somebody has appended.
+/// An entry that a leader has appended but not committed.
 #[derive(Clone)]
 pub(crate) struct UncommittedEntry {
     pub(crate) term: u64,
@@ -59,82 +61,88 @@ pub(crate) struct UncommittedEntry {
 
 #[derive(Clone)]
 pub(crate) struct Node {
-    /// `None` while the process is down.
+    /// The session table, or `None` while the process is down.
     pub(crate) table: Option<SharedTable>,
     pub(crate) epoch: u64,
-    /// How many entries of the log it has applied, those that are trimmed included.
+    /// The number of entries that the node has applied, including trimmed ones.
     pub(crate) applied: usize,
     pub(crate) machine: Arc<Machine>,
+    /// The uncommitted entries that follow the committed log on this node.
     pub(crate) suffix: VecDeque<UncommittedEntry>,
-    /// Its suffix contradicts what is committed; it leads and does not know yet.
+    /// Set on a deposed leader that has not stepped down, once a later leader has committed an entry that it lacks.
     pub(crate) log_diverged: bool,
     pub(crate) leadership: Option<Leadership>,
     pub(crate) streams: Vec<Stream>,
     pub(crate) clients: [Client; CLIENTS],
     pub(crate) polls: Vec<WaitingPoll>,
-    /// Milliseconds of its own clock.
+    /// The node's monotonic clock, in milliseconds. Only a commit timeout advances it.
     pub(crate) now: u64,
-    /// Why its sessions may be given up: something happened that allows it.
+    /// Whether something has happened that justifies closing the node's sessions with `CloseReason::Fenced`.
     pub(crate) may_fence: bool,
-    /// The origin that its clients' sessions are of.
+    /// The latest incarnation that was open. It identifies the sessions whose last outputs are delivered after fencing.
     pub(crate) last_open: IncarnationId,
 }
 
-/// One term, from the election on.
+/// A leader's state for one term.
 #[derive(Clone)]
 pub(crate) struct Leadership {
     pub(crate) term: u64,
-    /// All of the log before the term is applied: streams are served.
+    /// Set once the leader has applied the entries of earlier terms and serves streams.
     pub(crate) serving: bool,
     pub(crate) batcher: ModelBatcher,
     pub(crate) leases: ModelDeliveryLeases,
-    /// Resumes that it has proposed and not applied, and how often it had withdrawn a lease before.
+    /// The resumes that are proposed but not applied, each with the lease's revocation counter at the time of the
+    /// proposal.
     pub(crate) pending_resumes: Vec<(IncarnationId, u64)>,
+    /// Whether the leader considers each node live.
     pub(crate) live: [bool; NODES],
-    /// Origins that are to be told that an entry with their batches failed.
+    /// The incarnations whose streams must be closed, because a proposal with their batches failed.
     pub(crate) streams_to_reset: BTreeSet<IncarnationId>,
 }
 
-/// A stream of batches from a node's origin to a leader.
+/// A forward stream, which carries the batches of one incarnation to the leader of one term.
 #[derive(Clone)]
 pub(crate) struct Stream {
     pub(crate) id: u64,
     pub(crate) leader: usize,
     pub(crate) term: u64,
     pub(crate) incarnation: IncarnationId,
+    /// The sequence numbers and bytes of the batches that the leader has not received yet.
     pub(crate) batches: VecDeque<(u64, Bytes)>,
-    /// The origin still writes to it.
+    /// Whether the node's end is open.
     pub(crate) sender_open: bool,
-    /// The leader still reads it.
+    /// Whether the leader's end is open.
     pub(crate) receiver_open: bool,
-    /// What the origin doubted when it opened it.
+    /// The session table's reset counter when the stream was opened. The node closes the stream if the counter changes.
     pub(crate) resets_at_open: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Client {
     pub(crate) connection: Option<ConnectionId>,
-    /// How much of its script it has said.
+    /// The number of commands of its script that the client has sent.
     pub(crate) sent: usize,
-    /// How much of that has no answer.
+    /// The number of commands on the current connection that have no reply yet.
     pub(crate) unanswered: usize,
     pub(crate) half_closed: bool,
+    /// Whether the node has read all the input of the half-closed connection.
     pub(crate) input_ended: bool,
-    /// It does not come back.
+    /// Whether the client has left for good and will not reconnect.
     pub(crate) departed: bool,
 }
 
-/// A poll that waits to be answered without the log.
+/// A poll (a reserve with a timeout of zero) that waits for a read index, so that it can be answered without a log
+/// entry.
 #[derive(Clone)]
 pub(crate) struct WaitingPoll {
     pub(crate) poll: PendingPoll,
-    /// How long the log was when it turned up.
+    /// The length of the committed log when the poll started.
     pub(crate) log_len_at_start: usize,
-    /// The read index, when there is one.
+    /// `None` until the node has obtained the read index.
     pub(crate) read_index: Option<usize>,
 }
 
-/// When the worlds of this process begin: moments count from here.
+/// Returns the instant at which the clocks of all nodes in this process read zero.
 pub(crate) fn start_instant() -> Instant {
     static START: OnceLock<Instant> = OnceLock::new();
     *START.get_or_init(|| Instant::now() + Duration::from_secs(1_000))
@@ -158,7 +166,7 @@ pub(crate) fn entry_fingerprint(entry: &Entry) -> u64 {
 }
 
 impl World {
-    /// Two nodes with open origins and streams; the first one leads.
+    /// Creates the initial state. Both nodes have an open incarnation and a stream to node 0, which leads term 1.
     pub fn new(setup: &Setup) -> Self {
         let mut machine = Machine::new();
         let set_level = LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL));
@@ -225,16 +233,17 @@ impl World {
         }
     }
 
-    /// How long the log is.
+    /// Returns the number of committed entries, including trimmed ones.
     pub(crate) fn log_len(&self) -> usize {
         self.trimmed + self.log.len()
     }
 
-    /// Who leads in the newest term.
+    /// Returns the leader of the latest term, if it has one.
     pub(crate) fn leader(&self) -> Option<usize> {
         (0..NODES).find(|node| self.term_of(*node) == Some(self.term))
     }
 
+    /// Returns the term that the node believes it leads.
     pub(crate) fn term_of(&self, node: usize) -> Option<u64> {
         self.nodes[node]
             .leadership
@@ -242,7 +251,7 @@ impl World {
             .map(|leadership| leadership.term)
     }
 
-    /// The stream that a node's origin writes to.
+    /// Returns the stream whose sending end the node has open.
     pub(crate) fn current_stream(&self, node: usize) -> Option<&Stream> {
         self.nodes[node]
             .streams
@@ -250,7 +259,7 @@ impl World {
             .find(|stream| stream.sender_open)
     }
 
-    /// Whether the stream's leader still leads in its term.
+    /// Returns whether the leader's end is open and that leader is still serving the stream's term.
     pub(crate) fn is_served(&self, stream: &Stream) -> bool {
         stream.receiver_open
             && self.nodes[stream.leader]
@@ -259,14 +268,14 @@ impl World {
                 .is_some_and(|leadership| leadership.term == stream.term && leadership.serving)
     }
 
-    /// The machine after so many entries of the log.
+    /// Returns the state machine after the first `len` committed entries.
     pub(crate) fn machine_at(&self, len: usize) -> Arc<Machine> {
         match len.checked_sub(self.trimmed + 1) {
             Some(offset) => match self.log.get(offset) {
                 Some(committed) => committed.machine.clone(),
                 None => self.committed_machine.clone(),
             },
-            // All nodes are at least so far.
+            // The entry has been trimmed, so use the machine of a node that has applied exactly that far.
             None => self
                 .nodes
                 .iter()
@@ -275,7 +284,8 @@ impl World {
         }
     }
 
-    /// Everything that decides what happens next, as one number.
+    /// Hashes the state that determines future behavior. Log positions are hashed relative to the end of the log, so
+    /// that equivalent states match.
     pub fn fingerprint(&self) -> u64 {
         let mut hash = DefaultHasher::new();
         let hash = &mut hash;

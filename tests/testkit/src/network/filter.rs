@@ -1,13 +1,15 @@
+//! iptables rules inside one host of a [`Network`].
+
 use std::io;
 
 use super::Network;
 
-/// Where in a place's network packets are looked at.
+/// The built-in iptables chain to which a filter is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hook {
-    /// Those that arrive.
+    /// Incoming packets.
     Input,
-    /// Those that leave.
+    /// Outgoing packets.
     Output,
 }
 
@@ -20,8 +22,8 @@ impl Hook {
     }
 }
 
-/// Rules for packets in one place, and how many packets they met. They hold until
-/// [`Filter::lift`], or the end of the place.
+/// A chain of iptables rules in one host. It stays in effect until [`Filter::remove`] is called or the host is removed;
+/// dropping this value does not remove it.
 #[derive(Debug)]
 pub struct Filter {
     host: u8,
@@ -30,12 +32,8 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Lets each of `rules` (words of iptables: what to match and what to do) decide about packets
-    /// of the place `host`. `name` tells filters of one place apart.
-    ///
-    /// # Errors
-    ///
-    /// iptables can't do it.
+    /// Installs `rules` in `host`. Each rule is a list of iptables arguments: a match and a target. `name` must be
+    /// unique among the filters of this host and hook.
     pub fn install(
         network: &Network,
         host: u8,
@@ -59,15 +57,11 @@ impl Filter {
         Ok(Self { host, hook, chain })
     }
 
-    /// Packets that its rules have met so far.
-    ///
-    /// # Errors
-    ///
-    /// iptables can't tell.
+    /// Returns the number of packets that the rules have matched so far.
     pub fn matched_packets(&self, network: &Network) -> io::Result<u64> {
         let args = ["iptables", "-w", "5", "-vnxL", &self.chain];
         let listing = network.run(self.host, &args)?;
-        // Two lines of headings, then: packets, bytes, target, …
+        // Two heading lines precede the rules, and the first column is the packet count.
         let counts = listing
             .lines()
             .skip(2)
@@ -75,11 +69,7 @@ impl Filter {
         Ok(counts.sum())
     }
 
-    /// Takes the rules away.
-    ///
-    /// # Errors
-    ///
-    /// iptables can't do it.
+    /// Detaches the chain and deletes it with its rules.
     pub fn remove(self, network: &Network) -> io::Result<()> {
         let chain = self.chain.as_str();
         for args in [

@@ -1,6 +1,11 @@
-//! Networks for processes: each place is a network namespace with an address of its own, all of
-//! them plugged into one bridge of this machine, so that packets can be lost between them while
-//! the processes live. Needs root.
+//! Virtual networks in which tests can drop packets between running processes. Requires root.
+//!
+//! A [`Network`] is a Linux bridge with a subnet `10.231.x.0/24`. Each *host* is a network namespace that is attached
+//! to the bridge through a veth pair, and is identified by the last byte of its first address. The test process stays
+//! in the root namespace, and has its own address on the bridge. A [`Filter`] applies iptables rules inside one host.
+//!
+//! The names of interfaces and namespaces contain the creator's PID, so a later run can remove those that a killed test
+//! left.
 
 mod filter;
 
@@ -19,40 +24,37 @@ use std::{
 
 use crate::{process::LaunchConfig, reservation::Reservation};
 
-/// Where nodes listen for clients; for each other, and for admins, at the two ports above.
+/// The client port of every node. The peer and admin ports are the next two.
 const PORT: u16 = 11_300;
 
-/// Where nodes listen for each other.
+/// The port on which nodes listen for their peers.
 pub const PEER_PORT: u16 = PORT + 1;
 
-/// What every name of ours starts with.
+/// The prefix of all interface and namespace names.
 const PREFIX: &str = "tr";
 
-/// The last byte of this machine's own address on the bridge.
+/// The last byte of the root namespace's address on the bridge.
 const ROOT_HOST: u8 = 254;
 
-/// A bridge and the places behind it. All of it is gone when dropped.
+/// A bridge and the hosts that are attached to it. Dropping it removes them all.
 #[derive(Debug)]
 pub struct Network {
-    /// Starts the names of everything that is made, so that two of these do not meet.
+    /// The prefix of this network's interface and namespace names, which distinguishes them from those of other
+    /// networks.
     prefix: String,
-    /// Third byte of all addresses, 10.231.x.*.
+    /// The third byte of all addresses: the `x` in `10.231.x.0/24`.
     subnet: u8,
     _reservation: Reservation,
     hosts: Mutex<Vec<u8>>,
 }
 
 impl Network {
-    /// True if this process may make networks.
+    /// Whether this process may create networks, which requires root.
     pub fn is_supported() -> bool {
         rustix::process::geteuid().is_root()
     }
 
-    /// Lays the bridge. What processes that were killed left behind is taken away first.
-    ///
-    /// # Errors
-    ///
-    /// The kernel can't do it, or all subnets are taken.
+    /// Removes the networks of dead processes, then creates a bridge on an unused subnet.
     pub fn create() -> io::Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         remove_stale_networks();
@@ -61,7 +63,7 @@ impl Network {
         let letter = char::from(b'a' + count as u8);
         let (subnet, reservation) = reserve_subnet(pid)?;
         let network = Self {
-            // An interface's name has at most 15 bytes.
+            // An interface name is limited to 15 bytes.
             prefix: format!("{PREFIX}{pid}{letter}"),
             subnet,
             _reservation: reservation,
@@ -74,32 +76,24 @@ impl Network {
         Ok(network)
     }
 
-    /// The address of the place `host`, or any other on this network.
+    /// Returns the address in this subnet whose last byte is `host`.
     pub fn address(&self, host: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, 231, self.subnet, host)
     }
 
-    /// This machine's own address on the network: where clients come from.
+    /// Returns the root namespace's address, from which the test's clients connect.
     pub fn root_address(&self) -> Ipv4Addr {
         self.address(ROOT_HOST)
     }
 
-    /// Gives this machine one more address on the network.
-    ///
-    /// # Errors
-    ///
-    /// It has it already.
+    /// Gives the root namespace an additional address, whose last byte is `host`.
     pub fn add_root_address(&self, host: u8) -> io::Result<()> {
         let address = format!("{}/24", self.address(host));
         ip(&["addr", "add", &address, "dev", &self.bridge()])?;
         Ok(())
     }
 
-    /// Makes a place with the address `host` and plugs it in.
-    ///
-    /// # Errors
-    ///
-    /// The kernel can't do it, or the place is there already.
+    /// Creates the namespace of `host` and attaches it to the bridge.
     pub fn add_host(&self, host: u8) -> io::Result<()> {
         let (namespace, veth) = (self.namespace(host), self.veth(host));
         self.hosts().push(host);
@@ -114,22 +108,14 @@ impl Network {
         Ok(())
     }
 
-    /// Gives the place `host` the address `address` besides those it has.
-    ///
-    /// # Errors
-    ///
-    /// It has it already, or there is no such place.
+    /// Gives `host` an additional address, whose last byte is `address`.
     pub fn add_address(&self, host: u8, address: u8) -> io::Result<()> {
         let address = format!("{}/24", self.address(address));
         self.run(host, &["ip", "addr", "add", &address, "dev", "eth0"])?;
         Ok(())
     }
 
-    /// Makes names known in the place `host`; those from before are forgotten.
-    ///
-    /// # Errors
-    ///
-    /// The file can't be written.
+    /// Sets the names that resolve inside `host`, by replacing the content of its `/etc/hosts`.
     pub fn set_host_names(&self, host: u8, names: &[(String, Ipv4Addr)]) -> io::Result<()> {
         let dir = self.config_dir(host);
         fs::create_dir_all(&dir)?;
@@ -137,11 +123,12 @@ impl Network {
             .iter()
             .map(|(name, address)| format!("{address} {name}\n"));
         let text: String = lines.collect();
-        // In place: a running process there sees this very file.
+        // Overwrite the file in place. It is bind-mounted into running processes, which would not see a renamed
+        // replacement.
         fs::write(dir.join("hosts"), format!("127.0.0.1 localhost\n{text}"))
     }
 
-    /// A node that is to run in the place `host`.
+    /// Returns the configuration of a node that runs inside `host`.
     pub fn launch(&self, host: u8, binary: &Path, name: String, data_dir: PathBuf) -> LaunchConfig {
         let namespace = self.namespace(host);
         LaunchConfig {
@@ -152,8 +139,8 @@ impl Network {
         }
     }
 
-    /// A command that will run in the place `host`. Its process is the one that is started, so
-    /// signals reach it.
+    /// Returns a command that runs `program` inside `host`. `ip netns exec` replaces itself with the program, so
+    /// signals to the child reach it.
     pub fn command(&self, host: u8, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = crate::process::clean_command(Path::new("ip"));
         command.args(["netns", "exec", &self.namespace(host)]);
@@ -161,11 +148,8 @@ impl Network {
         command
     }
 
-    /// Runs a command in the place `host` to its end; what it printed.
-    ///
-    /// # Errors
-    ///
-    /// It fails; its own words are included.
+    /// Runs a command inside `host` and returns its standard output. If it fails, the error includes its standard
+    /// error.
     pub fn run(&self, host: u8, args: &[&str]) -> io::Result<String> {
         let namespace = self.namespace(host);
         let mut ip_args = vec!["netns", "exec", &namespace];
@@ -197,7 +181,8 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for host in std::mem::take(&mut *self.hosts()) {
-            // The kernel takes a network down after the word is given; the cable, by itself, at once.
+            // The kernel removes a namespace's interfaces asynchronously. Deleting the veth pair first takes effect at
+            // once.
             let _ = ip(&["link", "del", &self.veth(host)]);
             let _ = ip(&["netns", "del", &self.namespace(host)]);
             let _ = fs::remove_dir_all(self.config_dir(host));
@@ -206,7 +191,7 @@ impl Drop for Network {
     }
 }
 
-/// Runs `ip`; what it printed.
+/// Runs `ip` and returns its standard output.
 fn ip(args: &[&str]) -> io::Result<String> {
     let output = Command::new("ip")
         .args(args)
@@ -232,7 +217,7 @@ fn reserve_subnet(pid: u32) -> io::Result<(u8, Reservation)> {
     Err(io::Error::other("all subnets 10.231.x.0 are taken"))
 }
 
-/// Takes away what processes that no longer live have left behind.
+/// Removes the interfaces and namespaces whose creating process no longer exists.
 fn remove_stale_networks() {
     let is_stale = |name: &str| {
         let pid: String = name
@@ -241,7 +226,8 @@ fn remove_stale_networks() {
             .chars()
             .take_while(char::is_ascii_digit)
             .collect();
-        // Ours go on: pid, a letter. Other programs' names are none of our business.
+        // In this module's names, a PID and a letter follow the prefix. Other names belong to other programs and must
+        // stay.
         let rest = name.get(PREFIX.len() + pid.len()..).unwrap_or_default();
         let ours = !pid.is_empty() && rest.starts_with(|c: char| c.is_ascii_lowercase());
         ours && !Path::new("/proc").join(&pid).exists()

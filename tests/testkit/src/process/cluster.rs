@@ -1,3 +1,5 @@
+//! A cluster on loopback, run by `trellis local`.
+
 use std::{
     env, fs,
     io::{self, BufRead, BufReader},
@@ -14,17 +16,14 @@ use tempfile::TempDir;
 
 use super::port::free_base_port_for;
 
-/// How long a cluster may take to form.
+/// How long a cluster may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long `trellis local` may take to stop before it is killed.
+/// How long `trellis local` may take to stop before it is killed. It also limits the wait for the ports of killed
+/// nodes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The trellis binary to test: `TRELLIS_BIN`, or the one that was built beside the running test.
-///
-/// # Errors
-///
-/// There is none; the message says how to get one.
+/// Returns the path of the binary under test: `TRELLIS_BIN`, or the `trellis` in the running test's build directory.
 pub fn trellis_binary() -> io::Result<PathBuf> {
     if let Some(path) = env::var_os("TRELLIS_BIN") {
         return Ok(path.into());
@@ -40,46 +39,35 @@ pub fn trellis_binary() -> io::Result<PathBuf> {
     })
 }
 
-/// A `trellis local` with its nodes, all stopped when dropped.
+/// A `trellis local` process and its nodes. Dropping it stops them all.
 pub struct Cluster {
     local: Child,
     binary: PathBuf,
     base_port: u16,
-    /// Of all groups.
+    /// The number of nodes in all groups together.
     nodes: u16,
     groups: u16,
+    /// Whether `trellis local` restarts a node that exits.
     auto_restart: bool,
     variables: Vec<(String, String)>,
     dir: TempDir,
 }
 
 impl Cluster {
-    /// Starts `nodes` nodes (at most 3) and waits for the line "cluster ready". A node that dies
-    /// stays dead.
+    /// Starts `nodes` nodes and waits until `trellis local` prints "cluster ready". A node that exits is not restarted.
     ///
-    /// # Errors
-    ///
-    /// It cannot be started, ends early, or does not get ready in time; its own words are
-    /// included.
+    /// If the cluster does not become ready, the error includes its output and log.
     pub fn start(binary: &Path, nodes: u16) -> io::Result<Self> {
         Self::start_with(binary, nodes, 1, false, &[])
     }
 
-    /// As [`Self::start`], but so many groups of `nodes` nodes share their tubes: the first `nodes` nodes are
-    /// group 0, the next ones group 1.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::start`].
+    /// Like [`Self::start`], but starts `groups` Raft groups of `nodes` nodes each. The first `nodes` nodes form group
+    /// 0, the next ones group 1, and so on.
     pub fn start_groups(binary: &Path, groups: u16, nodes: u16) -> io::Result<Self> {
         Self::start_with(binary, nodes, groups, false, &[])
     }
 
-    /// As [`Self::start_groups`], with these variables in the nodes' environment.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::start`].
+    /// Like [`Self::start_groups`], with environment variables for the nodes.
     pub fn start_groups_with_env(
         binary: &Path,
         (groups, nodes): (u16, u16),
@@ -88,21 +76,12 @@ impl Cluster {
         Self::start_with(binary, nodes, groups, false, variables)
     }
 
-    /// As [`Self::start`], but a node that dies is started again after three seconds, by
-    /// `trellis local` itself.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::start`].
+    /// Like [`Self::start`], but `trellis local` restarts a node three seconds after it exits.
     pub fn start_with_auto_restart(binary: &Path, nodes: u16) -> io::Result<Self> {
         Self::start_with(binary, nodes, 1, true, &[])
     }
 
-    /// As [`Self::start`], with these variables in the nodes' environment.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::start`].
+    /// Like [`Self::start`], with environment variables for the nodes.
     pub fn start_with_env(
         binary: &Path,
         nodes: u16,
@@ -138,20 +117,16 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// kill -9 of every node at once, then all of them again on the same ports and data.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::start`].
+    /// Sends SIGKILL to all nodes, then restarts the cluster with the same ports and data, and waits until it is ready.
     pub fn kill_all_and_restart(&mut self) -> io::Result<()> {
-        // First the one that would revive them.
+        // Kill `trellis local` first, so that it cannot restart a node.
         self.local.kill()?;
         self.local.wait()?;
         for node in 0..self.nodes {
-            // One that is dead already is as good.
+            // The node may be dead already.
             let _ = self.kill(node);
         }
-        // Their ports are free when the kernel has taken them apart to the last thread.
+        // A port becomes free only when the last thread of its process has exited.
         let deadline = Instant::now() + STOP_TIMEOUT;
         let ports = (0..self.nodes).flat_map(|node| [0, 1, 2, 3].map(|port| 10 * node + port));
         for port in ports.map(|port| self.base_port + port) {
@@ -177,7 +152,7 @@ impl Cluster {
         let stdout = self.local.stdout.take();
         let log_path = self.dir.path().join("log");
         let (sender, receiver) = mpsc::channel();
-        // Reads on to the end, so that the pipe never fills up.
+        // The thread keeps reading after the cluster is ready, so that the pipe never fills up.
         thread::spawn(move || {
             for line in stdout
                 .into_iter()
@@ -204,65 +179,50 @@ impl Cluster {
         }
     }
 
-    /// Where clients connect to node `node`, from 0.
+    /// Returns the node's beanstalkd address. Nodes are numbered from 0.
     pub fn address(&self, node: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.base_port + 10 * node).into()
     }
 
-    /// Where node `node` answers health and admin requests.
+    /// Returns the address of the node's admin port, which also serves the health checks.
     pub fn admin_address(&self, node: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.base_port + 10 * node + 2).into()
     }
 
-    /// Where node `node` has the HTTP API.
+    /// Returns the address of the node's HTTP API.
     pub fn api_address(&self, node: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.base_port + 10 * node + 3).into()
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes in all groups together.
     pub fn nodes(&self) -> u16 {
         self.nodes
     }
 
-    /// The folder under which each node has its data.
+    /// Returns the parent of the nodes' data directories.
     pub fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// The process of node `node`, from the file that it writes.
-    ///
-    /// # Errors
-    ///
-    /// The file is missing or holds no pid.
+    /// Reads the node's PID from the `pid` file in its data directory.
     pub fn pid(&self, node: u16) -> io::Result<Pid> {
         let text = fs::read_to_string(self.data_dir().join(format!("node-{node}/pid")))?;
         let pid = text.trim().parse().ok().and_then(Pid::from_raw);
         pid.ok_or_else(|| io::Error::other(format!("{text:?} is no pid")))
     }
 
-    /// kill -9 of one node.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::pid`], or it is gone already.
+    /// Sends SIGKILL to the node, without waiting for it to exit.
     pub fn kill(&self, node: u16) -> io::Result<()> {
         self.signal(node, Signal::KILL)
     }
 
-    /// SIGSTOP: the node's sockets stay, and it neither hears nor says anything.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::kill`].
+    /// Sends SIGSTOP and waits until the node has stopped. Its sockets stay open, but it no longer reads or writes
+    /// them.
     pub fn freeze(&self, node: u16) -> io::Result<()> {
         super::freeze(self.pid(node)?)
     }
 
-    /// Lets a frozen node go on.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::kill`].
+    /// Resumes a frozen node with SIGCONT.
     pub fn thaw(&self, node: u16) -> io::Result<()> {
         self.signal(node, Signal::CONT)
     }
@@ -271,7 +231,7 @@ impl Cluster {
         Ok(kill_process(self.pid(node)?, signal)?)
     }
 
-    /// What the nodes have written to standard error so far.
+    /// Returns what `trellis local` and its nodes have written to standard error so far.
     pub fn log(&self) -> String {
         fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
@@ -283,7 +243,7 @@ impl Drop for Cluster {
             .filter_map(|node| self.pid(node).ok())
             .collect();
         for pid in &pids {
-            // A frozen one would not hear that it is over.
+            // A frozen node could not handle the shutdown signal.
             let _ = kill_process(*pid, Signal::CONT);
         }
         if let Some(pid) = i32::try_from(self.local.id()).ok().and_then(Pid::from_raw) {
@@ -296,7 +256,7 @@ impl Drop for Cluster {
         if matches!(self.local.try_wait(), Ok(None)) {
             let _ = self.local.kill();
             let _ = self.local.wait();
-            // Its children may have outlived it. Their pid files are ours and recent.
+            // The nodes may have outlived `trellis local`. Their PIDs were read just now from this cluster's own files.
             for pid in pids {
                 let _ = kill_process(pid, Signal::KILL);
             }

@@ -1,3 +1,5 @@
+//! Pauses a process with SIGSTOP.
+
 use std::{
     fs, io, thread,
     time::{Duration, Instant},
@@ -10,10 +12,6 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends SIGSTOP and waits until it has taken effect. The signal is asynchronous: on a busy machine, a node could
 /// otherwise still acknowledge the test's next write.
-///
-/// # Errors
-///
-/// The process is gone or does not stop.
 pub(super) fn freeze(pid: Pid) -> io::Result<()> {
     kill_process(pid, Signal::STOP)?;
     let deadline = Instant::now() + FREEZE_TIMEOUT;

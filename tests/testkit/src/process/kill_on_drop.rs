@@ -1,6 +1,8 @@
+//! A guard that keeps a child process from outliving its test.
+
 use std::process::Child;
 
-/// A process that is killed, by its pid, and waited for when dropped.
+/// A child process that is killed and reaped when this value is dropped.
 #[derive(Debug)]
 pub struct KillOnDrop(pub Child);
 

@@ -1,4 +1,4 @@
-//! Real servers as child processes: started, waited for, and killed by their pid when dropped.
+//! Runs servers as child processes. Each handle stops its processes when it is dropped.
 
 mod cluster;
 mod freeze;
@@ -14,8 +14,8 @@ pub use node::{LaunchConfig, NodeProcess};
 pub use port::{free_base_port, free_port};
 pub use server::{Server, ServerCommand};
 
-/// A command that inherits no `TRELLIS_…` from the environment: those are settings to the program,
-/// and some of them are meant for tests.
+/// Returns a command that inherits no `TRELLIS_*` environment variables. The server reads those as settings, but some
+/// are meant for the tests.
 pub fn clean_command(program: &std::path::Path) -> std::process::Command {
     let mut command = std::process::Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -26,11 +26,7 @@ pub fn clean_command(program: &std::path::Path) -> std::process::Command {
     command
 }
 
-/// A folder that goes when it is dropped.
-///
-/// # Errors
-///
-/// The system has no room for temporary files.
+/// Creates a directory that is removed when the returned value is dropped.
 pub fn temporary_dir() -> std::io::Result<tempfile::TempDir> {
     tempfile::TempDir::with_prefix("trellis-test-")
 }

@@ -1,3 +1,5 @@
+//! One `trellis serve` process, which a test can start, signal and restart.
+
 use std::{
     fs, io,
     net::{Ipv4Addr, SocketAddr, TcpStream},
@@ -11,38 +13,38 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::clean_command;
 
-/// How long a process may take to be gone after kill -9.
+/// How long a process may take to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a node is started with.
+/// The command line and environment of a node.
 #[derive(Clone, Debug)]
 pub struct LaunchConfig {
-    /// The program.
+    /// The path of the `trellis` binary.
     pub binary: PathBuf,
-    /// What starts the program: `ip netns exec …` for one that runs elsewhere; nothing at all for others.
+    /// A command that is put before the binary, such as `ip netns exec NAME`. If it is empty, the binary runs directly.
     pub wrapper: Vec<String>,
     /// The node's name.
     pub name: String,
-    /// Where clients connect.
+    /// The beanstalkd listen address.
     pub clients: SocketAddr,
-    /// Where the other nodes connect.
+    /// The listen address for other nodes.
     pub peers: SocketAddr,
-    /// Where the admin port is.
+    /// The listen address of the admin port.
     pub admin: SocketAddr,
-    /// Its data folder.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where its standard error goes; it is added to what is there.
+    /// The file to which standard error is appended.
     pub log: PathBuf,
-    /// NAME=HOST:PORT of all nodes of the first boot.
+    /// `NAME=HOST:PORT` of each node, for `--initial-members`. The flag is omitted if this is empty.
     pub initial_members: Vec<String>,
-    /// More flags of `serve`.
+    /// Additional arguments for `trellis serve`.
     pub flags: Vec<String>,
-    /// Variables of its environment.
+    /// Additional environment variables.
     pub variables: Vec<(String, String)>,
 }
 
 impl LaunchConfig {
-    /// The binary without arguments, where the node runs and with its variables.
+    /// Returns a command that runs the binary through the wrapper, with the node's variables and no arguments.
     pub fn command(&self) -> Command {
         let wrapper = self.wrapper.iter().map(Path::new);
         let mut argv = wrapper.chain([&*self.binary]);
@@ -51,7 +53,8 @@ impl LaunchConfig {
         command
     }
 
-    /// A node at `port` and the two above it, with its log beside its data.
+    /// Configures a node with clients on `port`, peers on `port + 1` and the admin port on `port + 2`. Its log file is
+    /// next to the data directory.
     pub fn at(ip: Ipv4Addr, port: u16, binary: &Path, name: String, data_dir: PathBuf) -> Self {
         let at = |port| SocketAddr::from((ip, port));
         Self {
@@ -70,20 +73,20 @@ impl LaunchConfig {
     }
 }
 
-/// A `trellis serve`; killed when dropped.
+/// A `trellis serve` process. Dropping this value kills it.
 #[derive(Debug)]
 pub struct NodeProcess {
-    /// What it is started with; a change counts from the next start.
+    /// The configuration. A change takes effect at the next start.
     pub launch: LaunchConfig,
     child: Option<Child>,
-    /// How the last process ended.
+    /// The exit status of the latest process, once its exit has been observed.
     exit_status: Option<ExitStatus>,
-    /// How long its log was when it was started last.
+    /// The length of the log file, in bytes, at the latest start.
     log_offset: usize,
 }
 
 impl NodeProcess {
-    /// A node that is not started yet.
+    /// Creates a node without starting its process.
     pub fn new(launch: LaunchConfig) -> Self {
         Self {
             launch,
@@ -93,11 +96,8 @@ impl NodeProcess {
         }
     }
 
-    /// Starts its process. It goes when the thread that called this ends.
-    ///
-    /// # Errors
-    ///
-    /// It runs already, or it can't be started.
+    /// Starts the process, and fails if it is already running. The process gets SIGTERM when the calling thread exits
+    /// (`--die-with-parent`).
     pub fn start(&mut self) -> io::Result<()> {
         let is_running = self.is_alive();
         let launch = &self.launch;
@@ -131,7 +131,7 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Whether its process is there, frozen or not.
+    /// Whether the process is running or frozen. If it has exited, this reaps it and stores its exit status.
     pub fn is_alive(&mut self) -> bool {
         let Some(child) = &mut self.child else {
             return false;
@@ -146,7 +146,8 @@ impl NodeProcess {
         }
     }
 
-    /// The exit code of the last process, if it ended by itself.
+    /// Returns the exit code of the latest process, or `None` if it is still running, was ended by a signal, or never
+    /// started.
     pub fn exit_code(&mut self) -> Option<i32> {
         if self.is_alive() {
             return None;
@@ -154,16 +155,12 @@ impl NodeProcess {
         self.exit_status?.code()
     }
 
-    /// The process, unless it was seen to have ended.
+    /// Returns the PID, or `None` if the process was never started or its exit has been observed.
     pub fn pid(&self) -> Option<Pid> {
         Some(Pid::from_child(self.child.as_ref()?))
     }
 
-    /// Sends a signal.
-    ///
-    /// # Errors
-    ///
-    /// There is no process.
+    /// Sends a signal to the process. For SIGSTOP, it also waits until the process has stopped.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         let no_process = || io::Error::other(format!("{} has no process", self.launch.name));
         let pid = self.pid().ok_or_else(no_process)?;
@@ -173,21 +170,13 @@ impl NodeProcess {
         Ok(kill_process(pid, signal)?)
     }
 
-    /// kill -9; returns when the process is gone.
-    ///
-    /// # Errors
-    ///
-    /// There is no process, or it does not go.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) -> io::Result<ExitStatus> {
         self.signal(Signal::KILL)?;
         self.wait_for_exit(KILL_TIMEOUT)
     }
 
-    /// Waits until its process is gone; how the last one ended.
-    ///
-    /// # Errors
-    ///
-    /// It is still there after `bound`, or there was none.
+    /// Waits for the process to exit and returns its status. Fails after `timeout`, or if it was never started.
     pub fn wait_for_exit(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         let deadline = Instant::now() + timeout;
         while self.is_alive() {
@@ -201,11 +190,8 @@ impl NodeProcess {
             .ok_or_else(|| io::Error::other(format!("{} never ran", self.launch.name)))
     }
 
-    /// Waits until clients can connect.
-    ///
-    /// # Errors
-    ///
-    /// They can't within `bound`, or the process ends; its own words are included.
+    /// Waits until the client port accepts connections. Fails with the end of the log if the process exits or `timeout`
+    /// passes.
     pub fn wait_until_serving(&mut self, timeout: Duration) -> io::Result<()> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -226,13 +212,13 @@ impl NodeProcess {
         }
     }
 
-    /// What it has said since it was started last.
+    /// Returns what the node has logged since its latest start.
     pub fn log(&self) -> String {
         let text = fs::read(&self.launch.log).unwrap_or_default();
         String::from_utf8_lossy(text.get(self.log_offset..).unwrap_or_default()).into_owned()
     }
 
-    /// The end of that, at most so many lines.
+    /// Returns up to `lines` lines from the end of [`Self::log`].
     pub fn log_tail(&self, lines: usize) -> String {
         let log = self.log();
         let all_lines: Vec<_> = log.lines().collect();

@@ -1,3 +1,9 @@
+//! Allocates loopback ports that do not collide between concurrent test processes.
+//!
+//! A server binds its port some time after the test has chosen it, and again after a restart. Each block of ports is
+//! therefore protected by a [`Reservation`], which other test processes respect even while nothing listens on the
+//! ports.
+
 use std::{
     collections::VecDeque,
     fs, io,
@@ -8,8 +14,8 @@ use std::{
 
 use crate::reservation::Reservation;
 
-/// Below the range from which the kernel takes ports for outgoing connections, so that nobody
-/// grabs one between our look and the server's bind.
+/// The ports lie below the kernel's default ephemeral range, so that no outgoing connection takes one before the server
+/// binds it.
 const FIRST_PORT: u16 = 20_000;
 const LAST_PORT: u16 = 32_000;
 
@@ -20,29 +26,18 @@ const BLOCK_SIZE: u16 = 30;
 /// not exhaust the range.
 const RESERVATIONS_MAX: usize = 64;
 
-/// A free port on loopback. It stays reserved while nothing listens on it, so its server can be restarted.
-///
-/// # Errors
-///
-/// None is left.
+/// Reserves a free port on loopback. It stays reserved while nothing listens on it, so its server can be restarted. A
+/// process keeps only its latest 64 reservations.
 pub fn free_port() -> io::Result<u16> {
     reserve_blocks(1)
 }
 
-/// A base port for three nodes: the first of 30 ports that are reserved as by [`free_port`].
-///
-/// # Errors
-///
-/// None is left.
+/// Reserves 30 consecutive ports, enough for three nodes, and returns the first. See [`free_port`].
 pub fn free_base_port() -> io::Result<u16> {
     free_base_port_for(3)
 }
 
-/// The same for so many nodes.
-///
-/// # Errors
-///
-/// None is left.
+/// Like [`free_base_port`], with ten ports for each of `nodes` nodes.
 pub(super) fn free_base_port_for(nodes: u16) -> io::Result<u16> {
     reserve_blocks(nodes.div_ceil(3))
 }
@@ -83,8 +78,8 @@ fn try_reserve(base: u16, blocks: u16) -> io::Result<Option<Vec<Reservation>>> {
     Ok(reservations.filter(|_| ports.all(is_free)))
 }
 
-/// Whether this very process listens on `port` of IPv4: somebody else may have taken it meanwhile,
-/// and would answer, too.
+/// Whether the process `pid` listens on this IPv4 port. Connecting would not prove that, because another process may
+/// have taken the port.
 pub(super) fn is_listening(pid: u32, port: u16) -> bool {
     let Ok(table) = fs::read_to_string("/proc/net/tcp") else {
         return false;
@@ -96,7 +91,7 @@ pub(super) fn is_listening(pid: u32, port: u16) -> bool {
         .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
         .map(|link| link.to_string_lossy().into_owned())
         .collect();
-    // sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode
+    // The columns are: sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode. State `0A` is LISTEN.
     table.lines().skip(1).any(|line| {
         let mut columns = line.split_whitespace();
         let local = columns.nth(1).unwrap_or_default();
@@ -113,8 +108,7 @@ mod tests {
 
     use super::*;
 
-    /// Found on a busy machine: nodes of a test had ports that the kernel gives to outgoing
-    /// connections, and one was gone when its node started.
+    /// On a busy machine, an outgoing connection could take an ephemeral port before the node binds it.
     #[test]
     fn ports_are_outside_the_ephemeral_range() {
         let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").expect("a range");

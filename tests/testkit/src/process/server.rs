@@ -1,3 +1,5 @@
+//! A single server that is configured with beanstalkd's flags: either beanstalkd itself or one Trellis node.
+
 use std::{
     ffi::OsString,
     fs, io,
@@ -13,25 +15,25 @@ use tempfile::TempDir;
 
 use super::port::{free_base_port, is_listening};
 
-/// How long a server may take to listen.
+/// How long a server may take to start listening.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What to run. `-l 127.0.0.1 -p PORT` is added; a flag `-b` gets a folder of the server's own.
+/// The command line of a [`Server`]. `-l 127.0.0.1 -p PORT` is added to it.
 #[derive(Clone, Debug)]
 pub struct ServerCommand {
-    /// The program.
+    /// The executable.
     pub program: PathBuf,
-    /// What stands before the flags: `serve`, or nothing.
+    /// The arguments before the flags: `serve` for Trellis, none for beanstalkd.
     pub leading_args: Vec<OsString>,
-    /// beanstalkd's flags.
+    /// beanstalkd flags. Give `-b` without a value; the server's temporary data directory is supplied for it.
     pub flags: Vec<String>,
-    /// Whether the program always keeps its data in a folder.
+    /// Whether to pass `-b` with the data directory even if `flags` lacks it.
     pub always_persistent: bool,
-    /// What to add for the port base (`--peer-listen` and the like need ports, too).
+    /// Returns additional arguments that depend on the client port, such as `--peer-listen`.
     pub port_args: fn(port: u16) -> Vec<OsString>,
 }
 
-/// One server process on loopback, killed when dropped.
+/// A server process on loopback. Dropping this value kills it.
 pub struct Server {
     command: ServerCommand,
     port: u16,
@@ -40,11 +42,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts it on a free port and waits until it takes connections.
-    ///
-    /// # Errors
-    ///
-    /// It cannot be started, ends early, or does not listen in time; its own words are included.
+    /// Starts the server on a free port and waits until it listens. If it does not, the error includes its log.
     pub fn start(command: ServerCommand) -> io::Result<Self> {
         let mut tries = 0;
         loop {
@@ -61,53 +59,43 @@ impl Server {
             };
             match server.wait_until_listening() {
                 Ok(()) => return Ok(server),
-                // Somebody else may have taken the port between our look and the server's bind.
+                // The server exited, perhaps because another process took the port before it could bind. Retry on a new
+                // port.
                 Err(_) if tries < 3 && matches!(server.child.try_wait(), Ok(Some(_))) => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Where clients connect.
+    /// Returns the beanstalkd address.
     pub fn address(&self) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port).into()
     }
 
-    /// The process.
+    /// Returns the PID of the latest process.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Its data folder, if it keeps one. It goes with the server.
+    /// Returns the data directory, which is removed when this value is dropped. A server that runs without `-b` does
+    /// not use it.
     pub fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// kill -9. [`Self::restart`] brings it back.
-    ///
-    /// # Errors
-    ///
-    /// It can't be waited for.
+    /// Sends SIGKILL and waits for the process to exit. [`Self::restart`] starts it again.
     pub fn kill(&mut self) -> io::Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// SIGUSR1: beanstalkd's drain mode.
-    ///
-    /// # Errors
-    ///
-    /// The process is gone.
+    /// Sends SIGUSR1, which puts the server into beanstalkd's drain mode.
     pub fn drain(&self) -> io::Result<()> {
         self.signal(Signal::USR1)
     }
 
-    /// SIGSTOP, and SIGCONT after that long.
-    ///
-    /// # Errors
-    ///
-    /// The process is gone.
+    /// Pauses the process for `time` with SIGSTOP and SIGCONT, and blocks meanwhile.
     pub fn stall(&self, time: Duration) -> io::Result<()> {
         self.signal(Signal::STOP)?;
         thread::sleep(time);
@@ -120,11 +108,8 @@ impl Server {
         Ok(kill_process(pid, signal)?)
     }
 
-    /// kill -9, then a new process on the same port and data, with other flags if given.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::start`].
+    /// Kills the server and starts it again with the same port and data directory. `flags`, if given, replace its
+    /// flags.
     pub fn restart(&mut self, flags: Option<&[String]>) -> io::Result<()> {
         self.kill()?;
         if let Some(flags) = flags {
@@ -154,7 +139,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Already gone is as good.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

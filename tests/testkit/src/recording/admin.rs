@@ -1,3 +1,5 @@
+//! Samples the applied index, cluster time and digest of each node through its admin port.
+
 use std::{
     io,
     net::SocketAddr,
@@ -10,22 +12,23 @@ use trellis_types::Timestamp;
 
 use super::{RealEnvironment, RunContext};
 
-/// Between two looks at a node.
+/// The pause between two status requests to a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a look may take.
+/// The timeout of a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where a node stands.
+/// The fields of `/v1/status` that the history records.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodeStatus {
     pub(super) applied: u64,
     pub(super) time_ms: Option<u64>,
     pub(super) digest: Option<String>,
+    /// The log index at which `digest` was computed.
     pub(super) digest_at: Option<u64>,
 }
 
-/// Asks a node's admin port where it stands.
+/// Requests `/v1/status` once.
 pub(super) fn read_status(address: SocketAddr) -> io::Result<NodeStatus> {
     let response = crate::admin::http_request(address, "GET", "/v1/status", "", STATUS_TIMEOUT)?;
     let status: serde_json::Value = serde_json::from_str(&response.body)?;
@@ -37,7 +40,7 @@ pub(super) fn read_status(address: SocketAddr) -> io::Result<NodeStatus> {
     })
 }
 
-/// As [`standing`], asked again until it answers.
+/// Retries [`read_status`] until it succeeds or `timeout` has passed.
 pub(super) fn wait_for_status(
     address: SocketAddr,
     timeout: Duration,
@@ -52,7 +55,7 @@ pub(super) fn wait_for_status(
     }
 }
 
-/// Records where a node stands, again and again.
+/// Records the node's status periodically until the run stops. Returns at once if the node has no admin port.
 pub(super) fn sample_status(shared: &RunContext<RealEnvironment>, node: usize) {
     let Some(admin) = shared.environment.nodes[node].admin else {
         return;

@@ -1,3 +1,5 @@
+//! The beanstalkd clients that run the workload on plain tubes and record its requests and replies.
+
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -15,14 +17,17 @@ use super::{
     convert::{self, REPLY_TIMEOUT},
 };
 
-/// Between tries to connect.
+/// The pause between connection attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(30);
 
-/// A recorded client: its connection, and where it will connect next.
+/// A client that records its connections, requests and replies in the history. After a failure it moves to the next
+/// node.
 pub(super) struct RecordingClient<P: Environment> {
     shared: Arc<RunContext<P>>,
     number: u32,
+    /// The node of the current connection, or of the next attempt.
     node: usize,
+    /// The open connection, with its number in the history.
     connection: Option<(u64, Connection<P::Stream>)>,
 }
 
@@ -41,7 +46,8 @@ impl<P: Environment> RecordingClient<P> {
         self.node = (self.node + 1) % self.shared.nodes.len().max(1);
     }
 
-    /// Connects to its node, or else to the next. False if none can be had now.
+    /// Connects unless it is connected already. If the attempt fails, it selects the next node for the following one
+    /// and returns false.
     pub(super) async fn connect(&mut self) -> bool {
         if self.connection.is_some() {
             return true;
@@ -63,14 +69,15 @@ impl<P: Environment> RecordingClient<P> {
 
     pub(super) fn close(&mut self, by: ClosedBy) {
         if let Some((number, connection)) = self.connection.take() {
-            // Stamped before: the session cannot end before the connection is closed.
+            // Take the timestamp before closing, so that it is no later than the end of the session on the server.
             let t = self.shared.now();
             drop(connection);
             self.shared.recorder.closed(t, number, by);
         }
     }
 
-    /// Asks and records. `None` if there is no answer; then there is no connection any more either.
+    /// Sends `call`, and records it with its outcome. Returns `None` if there is no reply; the client is then
+    /// disconnected.
     pub(super) async fn request(&mut self, call: &Call) -> Option<Reply> {
         let shared = self.shared.clone();
         let (number, connection) = self.connection.as_mut()?;
@@ -107,7 +114,7 @@ impl<P: Environment> RecordingClient<P> {
     }
 }
 
-/// Plays one client's part until the run is over.
+/// Runs the workload of client `number` until the run stops.
 pub async fn run_client<P: Environment>(shared: Arc<RunContext<P>>, number: u32) {
     let mut script = shared.workload.script(number);
     let mut client = RecordingClient::new(shared.clone(), number);
@@ -139,7 +146,8 @@ pub async fn run_client<P: Environment>(shared: Arc<RunContext<P>>, number: u32)
     client.close(ClosedBy::Client);
 }
 
-/// Watches all tubes at one node, so that none vanishes with its pause while it is empty.
+/// Keeps a connection to `node` that watches all tubes of the workload. An empty tube without references would be
+/// deleted, and its pause with it.
 pub async fn keep_tubes_alive<P: Environment>(shared: Arc<RunContext<P>>, node: usize) {
     let tubes = shared.workload.profile().all_tubes();
     while !shared.is_stopped() {

@@ -1,3 +1,5 @@
+//! An asynchronous beanstalkd connection with timeouts.
+
 use std::{io, time::Duration};
 
 use bytes::BytesMut;
@@ -14,10 +16,10 @@ use trellis_wire::beanstalk::{
 
 use super::{Environment, NoReplyError, TubeSelection};
 
-/// How long connecting may take.
+/// The timeout for connecting to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One client's connection, and what it uses and watches there.
+/// A beanstalkd connection that tracks which tubes it uses and watches.
 pub(super) struct Connection<S> {
     stream: S,
     decoder: ReplyDecoder,
@@ -41,7 +43,7 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Connection<S> {
         })
     }
 
-    /// Sends requests in one go. What a full socket cannot take within `patience` counts as silence.
+    /// Pipelines `requests` in one write. It times out if the socket does not accept all bytes within `time_limit`.
     pub(super) async fn send(
         &mut self,
         requests: &[Request],
@@ -57,7 +59,7 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// The next answer, within `patience`.
+    /// Waits up to `time_limit` for the next reply.
     pub(super) async fn receive(&mut self, time_limit: Duration) -> Result<Reply, NoReplyError> {
         let deadline = Instant::now() + time_limit;
         loop {
@@ -87,7 +89,7 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Connection<S> {
         self.receive(time_limit).await
     }
 
-    /// Says what has to be said before `call`.
+    /// Sends the `use`, `watch` and `ignore` commands that `call` needs, and checks their replies.
     pub(super) async fn select_tubes(
         &mut self,
         call: &Call,
@@ -118,7 +120,7 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    /// Waits until the other side has closed.
+    /// Discards input until the server closes the connection or a read fails.
     pub(super) async fn wait_until_closed(&mut self) {
         let mut discarded = [0; 64];
         while !matches!(self.stream.read(&mut discarded).await, Ok(0) | Err(_)) {}

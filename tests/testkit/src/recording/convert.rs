@@ -1,4 +1,4 @@
-//! The checker's words from and to the wire's.
+//! Converts between the calls and replies of the checker's history and the messages of the beanstalkd protocol.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -6,11 +6,11 @@ use trellis_checker::history::{Body, Call, JobState, JobStats, Reply, TubeStats}
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{self, Request};
 
-/// How long a client waits for an answer beyond what it asked for, before it gives the connection
-/// up. Above the time after which a node without a majority says so.
+/// How long a client waits for a reply, in addition to a reserve's own timeout, before it closes the connection. This
+/// exceeds the time after which a node without a majority replies with an error (design 9).
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How long it waits for the answer to a question.
+/// Returns how long a client waits for the reply to `call`.
 pub(super) fn reply_timeout(call: &Call) -> Duration {
     match call {
         Call::Reserve {
@@ -21,7 +21,7 @@ pub(super) fn reply_timeout(call: &Call) -> Duration {
     }
 }
 
-/// What a client sends for a question.
+/// Returns the protocol request for `call`.
 pub(super) fn to_request(call: &Call) -> Request {
     match call.clone() {
         Call::Put {
@@ -69,7 +69,7 @@ pub(super) fn to_request(call: &Call) -> Request {
     }
 }
 
-/// What is recorded of an answer.
+/// Converts the server's reply to `call` into the form that the history records.
 pub(super) fn to_history_reply(call: &Call, reply: beanstalk::Reply) -> Reply {
     use beanstalk::Reply as Wire;
     match reply {
@@ -112,12 +112,12 @@ pub(super) fn to_history_reply(call: &Call, reply: beanstalk::Reply) -> Reply {
     }
 }
 
-/// A dictionary as the statistics are written.
+/// The flat YAML mapping of a statistics reply.
 #[derive(Debug)]
 pub(super) struct Yaml(HashMap<String, String>);
 
 impl Yaml {
-    /// Reads what stands behind `OK`.
+    /// Parses the body of an `OK` reply.
     pub(super) fn parse(text: &[u8]) -> Self {
         let text = String::from_utf8_lossy(text);
         let pairs = text.lines().filter_map(|line| line.split_once(": "));
@@ -128,14 +128,14 @@ impl Yaml {
         )
     }
 
-    /// The entries of a list.
+    /// Parses a YAML list, such as the body of a reply to `list-tubes`.
     pub(super) fn parse_list(text: &[u8]) -> Vec<String> {
         let text = String::from_utf8_lossy(text);
         let entries = text.lines().filter_map(|line| line.strip_prefix("- "));
         entries.map(str::to_owned).collect()
     }
 
-    /// A number under `key`.
+    /// Returns the value of `key`, or `None` if it is missing or not a number.
     pub(super) fn number<N: std::str::FromStr>(&self, key: &str) -> Option<N> {
         self.0.get(key)?.parse().ok()
     }
@@ -144,7 +144,7 @@ impl Yaml {
         TubeName::parse(self.0.get(key)?.as_bytes()).ok()
     }
 
-    /// What `stats-job` tells.
+    /// Interprets the mapping as a reply to `stats-job`.
     pub(super) fn job_stats(&self) -> Option<JobStats> {
         let state = match self.0.get("state")?.as_str() {
             "ready" => JobState::Ready,
@@ -170,7 +170,7 @@ impl Yaml {
         })
     }
 
-    /// What `stats-tube` tells.
+    /// Interprets the mapping as a reply to `stats-tube`.
     pub(super) fn tube_stats(&self) -> Option<TubeStats> {
         Some(TubeStats {
             tube: self.tube_name("name")?,

@@ -1,3 +1,8 @@
+//! Empties the workload's tubes at the end of a run, to check that no job is stuck.
+//!
+//! Several clients reserve and delete jobs. A supervisor unpauses tubes, kicks delayed and buried jobs, and polls until
+//! the tubes are empty.
+
 use std::{
     sync::{
         Arc,
@@ -15,13 +20,14 @@ use trellis_types::{Seconds, TubeName};
 
 use super::{Environment, RunContext, client::RecordingClient};
 
-/// Clients that drain at the same time.
+/// The number of clients that reserve and delete concurrently.
 const DRAINERS: u32 = 6;
 
-/// Kicked at once: all there are.
+/// A bound for `kick` that covers every job.
 const KICK_ALL: u32 = u32::MAX;
 
-/// Delivers and deletes everything, and records how that went. What is left, in words.
+/// Reserves and deletes all jobs within `timeout`, and records the result. Returns `None` if the tubes became empty,
+/// and otherwise a description of what remains.
 pub async fn drain<P: Environment>(
     shared: Arc<RunContext<P>>,
     timeout: Duration,
@@ -50,7 +56,7 @@ pub async fn drain<P: Environment>(
     remaining
 }
 
-/// Takes and deletes until all is empty.
+/// Reserves and deletes jobs until `done` is set or the deadline passes.
 async fn reserve_and_delete<P: Environment>(
     shared: Arc<RunContext<P>>,
     number: u32,
@@ -75,7 +81,8 @@ async fn reserve_and_delete<P: Environment>(
     client.close(ClosedBy::Client);
 }
 
-/// Ends pauses, kicks what lies, and counts, until nothing is left. What is left at the end.
+/// Calls [`unblock_tube`] for each tube until all are empty. If the deadline passes first, returns a description of
+/// what remains.
 async fn supervise<P: Environment>(
     shared: &Arc<RunContext<P>>,
     deadline: Instant,
@@ -104,8 +111,10 @@ async fn supervise<P: Environment>(
     Some(remaining)
 }
 
-/// Looks into one tube and wakes what lies in it: what it still holds, in words; `None` if nobody
-/// answered.
+/// If the tube has jobs, unpauses it and kicks its delayed or buried jobs.
+///
+/// Returns `None` if a request got no reply, `Some(None)` if the tube is empty or does not exist, and otherwise its
+/// statistics or the unexpected reply as text.
 async fn unblock_tube<P: Environment>(
     client: &mut RecordingClient<P>,
     tube: &TubeName,

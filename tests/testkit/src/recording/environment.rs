@@ -1,3 +1,5 @@
+//! The network and clock that recording clients use, and the state that they share.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -22,63 +24,61 @@ use trellis_types::{GroupId, JobId, limits};
 
 use super::managed::{Endpoint, Responder};
 
-/// No run assigns this many IDs without a client of the plain tubes seeing one.
+/// A larger jump between observed job IDs means that IDs were skipped. No run assigns this many without a client of the
+/// plain tubes seeing one.
 const GAP_MIN: u64 = 1_000_000;
 /// The IDs at each end of a gap that may belong to managed messages, or to puts with an unknown outcome.
 const GAP_MARGIN: u64 = 1_000;
 
-/// Where clients and nodes are: on a real network, or on one that is made up.
+/// The network and clocks of a run, either real or simulated.
 pub trait Environment: Send + Sync + 'static {
     /// A client's end of a connection.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send;
 
-    /// Connects to a node, by its number. It may take for ever.
+    /// Connects to the beanstalkd port of the node with this index. The future may never complete, so the caller must
+    /// apply a timeout.
     fn connect(&self, node: usize) -> ConnectFuture<Self::Stream>;
 
     /// Connects to a node's HTTP API.
     fn connect_api(&self, node: usize) -> ConnectFuture<Self::Stream>;
 
-    /// Reserves a URL at which nodes reach this webhook receiver.
-    ///
-    /// # Errors
-    ///
-    /// No socket is available.
+    /// Reserves a URL at which nodes reach `handler`, a webhook receiver.
     fn endpoint(&self, handler: Responder) -> io::Result<Endpoint>;
 
     /// The correct wall-clock time.
     fn wall_clock(&self) -> SystemTime;
 
-    /// The run's clock. No moment is 0.
+    /// Returns the time on the history's clock, which is always greater than 0.
     fn now(&self) -> Nanos;
 }
 
-/// What [`Place::connect`] returns.
+/// A connection attempt of [`Environment::connect`] or [`Environment::connect_api`].
 pub type ConnectFuture<S> = Pin<Box<dyn Future<Output = io::Result<S>> + Send>>;
 
-/// What all clients of a run share.
+/// The state that all clients of a run share.
 pub struct RunContext<P> {
-    /// Where they are.
+    /// The network and clocks.
     pub environment: P,
-    /// Where it is written what they ask and hear.
+    /// Writes the history.
     pub recorder: Recorder,
-    /// What they ask.
+    /// Generates the requests of the clients of plain tubes.
     pub workload: Workload,
-    /// What the history calls the nodes.
+    /// The nodes' names in the history, by node index.
     pub nodes: Vec<String>,
-    /// Whether they are to end.
+    /// Set at the end of the load, to stop the workload's clients of plain tubes and the status samplers.
     pub stopped: AtomicBool,
-    /// Answers so far.
+    /// The number of replies that the clients of plain tubes have recorded.
     pub reply_count: AtomicU64,
-    /// The largest id of each group that anybody was told.
+    /// The highest job ID of each group that those clients have put or reserved.
     highest_ids: Mutex<BTreeMap<GroupId, JobId>>,
     /// Ranges of IDs that a restore or recovery has skipped.
     skipped_ids: Mutex<Vec<Range<u64>>>,
-    /// Under managed load, the ids that are known to belong to plain tubes.
+    /// All job IDs that those clients have put or reserved. It is `None` if the run has no managed load.
     plain_ids: Option<Mutex<BTreeSet<JobId>>>,
 }
 
 impl<P: Environment> RunContext<P> {
-    /// Nobody has said anything yet.
+    /// Creates the context of a new run, whose history is written to `out`.
     pub fn new(
         environment: P,
         out: Box<dyn io::Write + Send>,
@@ -99,12 +99,12 @@ impl<P: Environment> RunContext<P> {
         })
     }
 
-    /// The run's clock.
+    /// Returns the time on the history's clock.
     pub fn now(&self) -> Nanos {
         self.environment.now()
     }
 
-    /// Somebody was told of this job.
+    /// Notes a job ID that a client of plain tubes got in an `INSERTED` or `RESERVED` reply.
     pub(super) fn observe_job(&self, job: JobId) {
         let mut highest = self
             .highest_ids
@@ -127,7 +127,7 @@ impl<P: Environment> RunContext<P> {
         }
     }
 
-    /// Whether a guessed id might name a managed message, which clients of plain tubes must leave alone.
+    /// Whether a guessed ID might belong to a managed message, which clients of plain tubes must not touch.
     pub(super) fn may_be_managed(&self, job: JobId) -> bool {
         self.plain_ids.as_ref().is_some_and(|plain| {
             !plain
@@ -137,7 +137,7 @@ impl<P: Environment> RunContext<P> {
         })
     }
 
-    /// The largest id that anybody was told: of group 0, and of each other that has any.
+    /// Returns the highest observed job ID of group 0 (0 if there is none), and that of each other group that has one.
     pub(super) fn highest_ids(&self) -> (JobId, Vec<JobId>) {
         let highest = self
             .highest_ids
@@ -148,7 +148,7 @@ impl<P: Environment> RunContext<P> {
         (first, others.map(|(_, highest)| *highest).collect())
     }
 
-    /// All IDs of a group up to `last` that can have been assigned.
+    /// Returns the IDs of `last`'s group up to and including `last`, without the skipped ranges.
     pub(super) fn ids_up_to(&self, last: JobId) -> Vec<u64> {
         let mut next = (u64::from(last.group().0) << limits::JOB_SEQUENCE_BITS) + 1;
         let mut ids = Vec::new();
@@ -171,7 +171,7 @@ impl<P: Environment> RunContext<P> {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Sleeps, but not beyond the end of the run.
+    /// Sleeps for `time`, but returns within about 20 ms when the run stops.
     pub(super) async fn sleep_unless_stopped(&self, time: Duration) {
         let deadline = Instant::now() + time;
         while !self.is_stopped() && Instant::now() < deadline {

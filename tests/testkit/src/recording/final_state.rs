@@ -1,3 +1,5 @@
+//! Reads the jobs and tubes of a node at the end of a run, through the beanstalkd protocol.
+
 use std::time::Duration;
 
 use tokio::{
@@ -13,20 +15,17 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{Environment, RunContext, connection::Connection, convert::Yaml};
 
-/// Ids beyond the largest that anybody was told: puts whose outcome is unknown may have taken them.
+/// How many IDs are read beyond the highest one that a client saw. Puts with an unknown outcome may have used them.
 const ID_MARGIN: u64 = 64;
 
-/// Questions that are on their way at once.
+/// The number of `stats-job` requests that are sent together.
 const PIPELINE_DEPTH: usize = 128;
 
-/// How long one answer may take.
+/// The timeout for one reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads what a node holds over its own door: every id that can exist, every tube.
-///
-/// # Errors
-///
-/// It does not answer within `bound`, in words.
+/// Reads the statistics of the plain tubes and their jobs from `node`, trying each job ID that may have been assigned.
+/// After an error it starts again, until `timeout` has passed.
 pub async fn final_state<P: Environment>(
     shared: &RunContext<P>,
     node: usize,
@@ -110,7 +109,8 @@ async fn try_read<P: Environment>(
     })
 }
 
-/// Asks for each of `ids` at once. Returns those that no leader could be asked about just now.
+/// Pipelines `stats-job` for `ids` and adds the jobs that exist to `jobs`. Returns the IDs to retry: those that got
+/// `INTERNAL_ERROR`, as when no leader is reachable.
 async fn read_jobs<S: AsyncRead + AsyncWrite + Unpin>(
     connection: &mut Connection<S>,
     ids: &[u64],

@@ -1,8 +1,11 @@
-//! Plays a workload of the checker and records what happens.
+//! Runs the checker's workload against a cluster, and records the history that the checker verifies.
 //!
-//! Clients are the same everywhere: a [`Place`] says how they connect, and what time it is. A [`Recording`] is of real
-//! nodes; whoever owns it breaks things meanwhile, says so with [`Recording::nemesis`], mends them, and asks for
-//! [`Recording::end`].
+//! Clients record when they send each request of the workload, and its reply or that its outcome is unknown. They reach
+//! the nodes and the clock through an [`Environment`], so the same code runs on real sockets and in the simulation.
+//!
+//! A [`Recording`] drives these clients against real nodes. Its owner starts it, injects faults and reports them with
+//! [`Recording::record_nemesis`], heals them, and calls [`Recording::drain_and_finish`]. That stops the load, deletes
+//! the remaining jobs, and records each node's final state.
 
 mod admin;
 mod client;
@@ -39,21 +42,21 @@ use trellis_checker::{
     workload::{Profile, Workload},
 };
 
-/// Where a node is.
+/// The name and ports of a node.
 #[derive(Clone, Debug)]
 pub struct NodeAddress {
-    /// What the history calls it.
+    /// The node's name in the history.
     pub name: String,
-    /// Its door for beanstalk clients.
+    /// The beanstalkd address.
     pub clients: SocketAddr,
-    /// Its admin port, if it has one.
+    /// The admin port, if the node has one.
     pub admin: Option<SocketAddr>,
 }
 
 /// What the managed workload needs to know about a cluster.
 #[derive(Clone, Debug)]
 pub struct ApiConfig {
-    /// The HTTP API of each node, in the order of their [`Address`]es.
+    /// The HTTP API of each node, in the same order as the [`NodeAddress`] list.
     pub addresses: Vec<SocketAddr>,
     /// The local address at which nodes reach webhook receivers.
     pub receiver: Ipv4Addr,
@@ -62,7 +65,8 @@ pub struct ApiConfig {
 }
 
 impl ApiConfig {
-    /// The environment in which a node serves its API at `address` and sends webhooks to `receiver`.
+    /// Returns the environment variables that make a node serve its API at `address` without authentication, and allow
+    /// webhooks to `receiver`.
     pub fn variables(address: SocketAddr, receiver: Ipv4Addr) -> [(String, String); 3] {
         [
             ("TRELLIS_API_LISTEN".to_owned(), address.to_string()),
@@ -72,7 +76,7 @@ impl ApiConfig {
     }
 }
 
-/// A run that is being recorded.
+/// A workload that runs against real nodes while its history is written to a file.
 pub struct Recording {
     shared: Arc<RunContext<RealEnvironment>>,
     runtime: Runtime,
@@ -82,7 +86,7 @@ pub struct Recording {
     samplers: Vec<JoinHandle<()>>,
 }
 
-/// Real nodes, and real time.
+/// The [`Environment`] of a [`Recording`]: TCP sockets and the system clocks.
 struct RealEnvironment {
     nodes: Vec<NodeAddress>,
     apis: ApiConfig,
@@ -123,11 +127,8 @@ impl Environment for RealEnvironment {
 }
 
 impl Recording {
-    /// Starts all clients of a workload against `nodes`, and what looks after them. Its history goes to `file`.
-    ///
-    /// # Errors
-    ///
-    /// There is no such profile, or the file can't be made.
+    /// Starts the workload that `header` names against `nodes`, and writes its history to `file`. Each node also gets a
+    /// connection that keeps the tubes alive, and a thread that samples its status if it has an admin port.
     pub fn start(file: &Path, header: Header, nodes: Vec<NodeAddress>) -> io::Result<Self> {
         let apis = ApiConfig {
             addresses: Vec::new(),
@@ -137,11 +138,8 @@ impl Recording {
         Self::start_managed(file, header, nodes, apis)
     }
 
-    /// As [`Self::start`], and also plays the managed load that the header describes.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::start`], or there is managed load but no API address.
+    /// Like [`Self::start`], and also runs the managed load that the header describes. That load requires at least one
+    /// API address.
     pub fn start_managed(
         file: &Path,
         header: Header,
@@ -185,27 +183,28 @@ impl Recording {
         })
     }
 
-    /// The managed load.
+    /// Returns the managed load.
     pub fn managed(&self) -> &managed::Load {
         &self.managed
     }
 
-    /// The run's clock.
+    /// Returns the current time on the history's clock.
     pub fn now(&self) -> Nanos {
         self.shared.now()
     }
 
-    /// Answers so far.
+    /// Returns the number of replies that the clients of plain tubes have recorded so far.
     pub fn reply_count(&self) -> u64 {
         self.shared.reply_count.load(Ordering::Relaxed)
     }
 
-    /// The largest job ID of the first group that a client has seen.
+    /// Returns the highest job ID of group 0 that a client of plain tubes has put or reserved, or 0 if there is none.
     pub fn highest_job_id(&self) -> trellis_types::JobId {
         self.shared.highest_ids().0
     }
 
-    /// Something is broken or mended now.
+    /// Records that a fault begins or ends now. `fault` is its number in the list of faults, and `effect` says whether
+    /// it was observed to take effect.
     pub fn record_nemesis(
         &self,
         fault: u32,
@@ -217,8 +216,8 @@ impl Recording {
         self.record_nemesis_at(self.now(), fault, description, nodes, stage, effect);
     }
 
-    /// As [`Self::nemesis`], of a moment that has gone by: whether breaking something had an effect
-    /// is known only later.
+    /// Like [`Self::record_nemesis`], for the earlier time `t`. Whether a fault took effect may be known only
+    /// afterwards.
     pub fn record_nemesis_at(
         &self,
         t: Nanos,
@@ -238,18 +237,19 @@ impl Recording {
         });
     }
 
-    /// Something became of a node's process or disk.
+    /// Records an event of a node's process or disk.
     pub fn record_node_event(&self, node: &str, event: NodeEvent) {
         let node = node.to_owned();
         let t = self.now();
         self.shared.recorder.write(&Record::Node { t, node, event });
     }
 
-    /// Ends the load: each client hears its last answer, within its patience, and closes.
+    /// Stops the load. Each client of plain tubes waits for its outstanding reply or its timeout, and disconnects.
+    /// Managed scenarios that have started keep running.
     pub fn stop(&mut self) {
         self.managed.stop();
         self.shared.stopped.store(true, Ordering::Relaxed);
-        // A client that panicked has said so on standard error.
+        // A panic of a client has already been printed to standard error.
         self.runtime
             .block_on(async { while self.clients.join_next().await.is_some() {} });
         for sampler in self.samplers.drain(..) {
@@ -257,11 +257,10 @@ impl Recording {
         }
     }
 
-    /// Ends the load, lets everything drain, and records what is left on each node.
+    /// Stops the load, drains the tubes, records each node's final state and flushes the history.
     ///
-    /// # Errors
-    ///
-    /// A node does not answer, or the history could not be written, in words.
+    /// Fails if a node does not respond or the history cannot be written. An incomplete drain is only recorded, for the
+    /// checker to report.
     pub fn drain_and_finish(&mut self) -> Result<(), String> {
         self.stop();
         self.drain(Duration::from_secs(120));
@@ -269,8 +268,9 @@ impl Recording {
         self.finish().map_err(|error| error.to_string())
     }
 
-    /// Everything that is left is to be delivered and deleted, within `bound`; what came of it is
-    /// recorded. Whether all of it was.
+    /// Deletes all remaining jobs within `timeout`, records the result, and returns whether the tubes became empty.
+    ///
+    /// It then waits up to [`managed::COMPLETION_TIMEOUT`] for the running scenarios, and cancels the rest.
     pub fn drain(&self, timeout: Duration) -> bool {
         let remaining = self.runtime.block_on(drain(self.shared.clone(), timeout));
         // The checker reports scenarios that do not complete.
@@ -282,15 +282,12 @@ impl Recording {
         remaining.is_none()
     }
 
-    /// Reads and records what each node holds, but for the nodes named, which are no members any more.
-    ///
-    /// # Errors
-    ///
-    /// A node that does not answer within `bound`, in words.
+    /// Reads and records the final state of each node, except those in `excluded`, which are no longer members. Fails
+    /// if a node does not respond within `timeout`.
     pub fn record_final_states(&self, excluded: &[&str], timeout: Duration) -> Result<(), String> {
         let nodes = self.shared.environment.nodes.iter().enumerate();
         let members = nodes.filter(|(_, node)| !excluded.contains(&node.name.as_str()));
-        // At the same time: each is asked for thousands of jobs.
+        // Read the nodes concurrently, because each takes thousands of `stats-job` requests.
         let task = members.map(|(number, node)| {
             let shared = self.shared.clone();
             let state = async move { final_state(&shared, number, timeout).await };
@@ -310,11 +307,7 @@ impl Recording {
         Ok(())
     }
 
-    /// The history is complete.
-    ///
-    /// # Errors
-    ///
-    /// It could not be written.
+    /// Cancels the remaining scenarios and flushes the history. Fails if any write to it has failed.
     pub fn finish(&self) -> io::Result<()> {
         self.scenarios.abort();
         self.shared.recorder.finish()

@@ -1,16 +1,18 @@
+//! The error of a beanstalkd request that got no usable reply.
+
 use trellis_checker::history::ClosedBy;
 
-/// Why there is no answer.
+/// The reason why a request got no usable reply. The caller must abandon the connection.
 #[derive(Debug)]
 pub(super) enum NoReplyError {
-    /// Not within the time given.
+    /// The time limit passed.
     TimedOut,
-    /// The connection is over.
+    /// The connection was closed or failed, or the server violated the protocol. The string gives the cause.
     Closed(String),
 }
 
 impl NoReplyError {
-    /// As it is recorded.
+    /// Returns the reason as the history records it.
     pub(super) fn description(&self) -> String {
         match self {
             Self::TimedOut => "timeout".to_owned(),
@@ -18,7 +20,7 @@ impl NoReplyError {
         }
     }
 
-    /// Who ends the connection by it.
+    /// Returns which side the history blames for closing the connection.
     pub(super) fn close_side(&self) -> ClosedBy {
         match self {
             Self::TimedOut => ClosedBy::Impatience,

@@ -1,10 +1,12 @@
+//! Tracks the tubes of a connection, so that `use`, `watch` and `ignore` are sent only when needed.
+
 use trellis_checker::history::Call;
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::NoReplyError;
 
-/// What one connection uses and watches.
+/// The tube that a connection uses and the tubes that it watches.
 #[derive(Debug)]
 pub(super) struct TubeSelection {
     used: TubeName,
@@ -12,7 +14,7 @@ pub(super) struct TubeSelection {
 }
 
 impl Default for TubeSelection {
-    /// As every connection begins.
+    /// Returns the state of a new connection.
     fn default() -> Self {
         Self {
             used: TubeName::default_tube(),
@@ -22,8 +24,10 @@ impl Default for TubeSelection {
 }
 
 impl TubeSelection {
-    /// What is to be said first, so that `call` is about its tubes. It counts as said: whoever gets no [`Self::agreed`]
-    /// for each of them gives the connection up.
+    /// Returns the requests that must precede `call` to select its tubes.
+    ///
+    /// The selection is updated at once. The caller must abandon the connection unless each reply passes
+    /// [`Self::check_reply`].
     #[must_use]
     pub(super) fn requests_before(&mut self, call: &Call) -> Vec<Request> {
         match call {
@@ -42,13 +46,14 @@ impl TubeSelection {
         }
     }
 
-    /// As [`Self::before`]: what makes the connection watch exactly `tubes`.
+    /// Returns the requests that make the connection watch exactly `tubes`. Like [`Self::requests_before`], it updates
+    /// the selection at once.
     #[must_use]
     pub(super) fn watch(&mut self, tubes: &[TubeName]) -> Vec<Request> {
         let watched = std::mem::replace(&mut self.watched, tubes.to_vec());
         let added = tubes.iter().filter(|tube| !watched.contains(tube));
         let removed = watched.iter().filter(|tube| !tubes.contains(tube));
-        // First the new ones: a connection always watches something.
+        // Add tubes before ignoring others, because a connection must always watch at least one.
         added
             .cloned()
             .map(Request::Watch)
@@ -56,11 +61,7 @@ impl TubeSelection {
             .collect()
     }
 
-    /// Whether such a request was answered as it should be.
-    ///
-    /// # Errors
-    ///
-    /// It was not, in words; the connection is of no use.
+    /// Checks the reply to `use`, `watch` or `ignore`.
     pub(super) fn check_reply(reply: &Reply) -> Result<(), NoReplyError> {
         match reply {
             Reply::Using(_) | Reply::Watching(_) => Ok(()),

@@ -1,48 +1,50 @@
+//! Assertions that a script makes on the YAML replies to statistics and list commands.
+
 use super::template::{Bindings, SyntaxError};
 
-/// One thing that must be so in a YAML dictionary.
+/// An assertion on the reply to a statistics command.
 #[derive(Clone, Debug)]
 pub enum Check {
-    /// This key has this value.
+    /// The key exists and its value matches.
     Equals {
-        /// Which key.
+        /// The YAML key.
         key: String,
-        /// Which value.
+        /// The pattern for its value.
         value: ExpectedValue,
     },
-    /// There is no such tube or job: the answer is `NOT_FOUND`.
+    /// The reply is `NOT_FOUND`, because the tube or job does not exist.
     NotFound,
-    /// Exactly these keys, in this order; only keys of our own (`trellis-…`) may follow.
+    /// The reply has exactly these keys in this order, followed only by `trellis-*` keys.
     Keys(Vec<String>),
-    /// Exactly these values are in double quotes, our own keys aside.
+    /// Exactly these keys have values in double quotes. `trellis-*` keys are ignored.
     Quoted(Vec<String>),
 }
 
-/// What a value must be.
+/// A pattern for one value of a statistics reply.
 #[derive(Clone, Debug)]
 pub enum ExpectedValue {
-    /// This word.
+    /// Exactly this text.
     Word(String),
-    /// A number from the first to the second, both included.
+    /// A number within these inclusive bounds.
     Range(u64, u64),
-    /// A variable and a number added to it; a new variable takes the value.
+    /// A variable's value plus an offset. An unbound variable captures the value instead, and `$_` matches anything.
     Variable(String, i64),
-    /// So many lower-case hexadecimal digits, written `hex(16)`.
+    /// This many lowercase hexadecimal digits. The syntax is `hex(16)`.
     Hex(usize),
-    /// Digits, a dot, six digits, written `seconds`.
+    /// A number with exactly six decimal places. The syntax is `seconds`.
     Seconds,
 }
 
-/// What must be so in a list of tubes.
+/// An assertion on a list of tubes.
 #[derive(Clone, Debug)]
 pub enum ListCheck {
-    /// These entries in this order and no others.
+    /// `is`: the list has exactly these entries, in this order.
     Exactly(Vec<String>),
-    /// These entries in any order and no others.
+    /// `holds`: the list has exactly these entries, in any order.
     AnyOrder(Vec<String>),
-    /// At least these.
+    /// `has`: the list has at least these entries.
     Contains(Vec<String>),
-    /// None of these.
+    /// `lacks`: the list has none of these entries.
     Excludes(Vec<String>),
 }
 
@@ -72,7 +74,7 @@ impl Check {
             .collect()
     }
 
-    /// Looks at an answer, `None` being `NOT_FOUND`; the error says what is wrong.
+    /// Checks the body of a reply, where `None` stands for `NOT_FOUND`. The error describes the mismatch.
     pub(crate) fn verify(&self, yaml: Option<&str>, bindings: &mut Bindings) -> Result<(), String> {
         let yaml = match (self, yaml) {
             (Self::NotFound, None) => return Ok(()),
@@ -148,6 +150,7 @@ impl ExpectedValue {
         Ok(Self::Variable(name.into(), offset))
     }
 
+    /// Matches `found` against this pattern. The error describes the expected value.
     fn verify(&self, found: &str, bindings: &mut Bindings) -> Result<(), String> {
         let require = |ok: bool, expected: String| if ok { Ok(()) } else { Err(expected) };
         match self {
@@ -238,7 +241,7 @@ impl ListCheck {
     }
 }
 
-/// The entries of a dictionary, exact in form: `---`, then `key: value` lines, each ending in LF.
+/// Parses a YAML mapping strictly: `---`, then `key: value` lines that each end in LF.
 fn parse_dictionary(yaml: &str) -> Result<Vec<(&str, &str)>, String> {
     yaml_lines(yaml)?
         .map(|line| {

@@ -1,4 +1,5 @@
-//! Talks: conversations of clients with a server, written down as text and played on any server.
+//! Protocol scripts: exchanges between named clients and a server, written as text in `.talk` files. The same scripts
+//! run against Trellis and beanstalkd.
 //!
 //! ```text
 //! talk: the job with the smallest priority value comes first
@@ -14,7 +15,7 @@
 //! ann stats-job $b: state=reserved pri=10 time-left=58..60
 //! ```
 //!
-//! `tests/talks/README.md` explains every line that may stand in one.
+//! [`parse()`] reads the scripts of a file, and [`run_suite`] runs them. `tests/talks/README.md` describes the syntax.
 
 mod check;
 mod parse;
@@ -31,142 +32,143 @@ pub use template::{SyntaxError, Template};
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-/// One conversation.
+/// One parsed protocol script.
 #[derive(Clone, Debug)]
 pub struct Script {
-    /// The file it stands in.
+    /// The file that contains the script.
     pub file: PathBuf,
-    /// What it shows.
+    /// The behavior that the script tests, from its `talk:` line.
     pub title: String,
-    /// A tube that is its own: what `$t` stands for.
+    /// The value of `$t`: a tube name that is unique to this script.
     pub tube: String,
-    /// The edges that its comments name.
+    /// The numbers of the edge cases in `docs/protocol.md` that its comments cite.
     pub edges: BTreeSet<u32>,
-    /// Nobody else may talk meanwhile: it compares server-wide figures.
+    /// Set by `@alone`. No other script may use the server meanwhile, because this one checks server-wide counters.
     pub alone: bool,
-    /// A server of its own, started with these flags.
+    /// Set by `@fresh`. The script needs a dedicated server, started with these flags.
     pub fresh_flags: Option<Vec<String>>,
-    /// What happens.
+    /// The steps, in order.
     pub lines: Vec<Line>,
-    /// The differences that it marks.
+    /// The differences that it declares with `@differs` or `@age`.
     pub differences: Vec<Difference>,
 }
 
-/// A place where Trellis and the beanstalkd at hand part ways.
+/// A declared difference in behavior between Trellis and the installed beanstalkd.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Difference {
-    /// Whether it is only the age of the beanstalkd at hand.
+    /// Whether the difference is deliberate or due to beanstalkd's version.
     pub kind: DifferenceKind,
-    /// A short name by which `docs/COMPAT.md` lists it.
+    /// The short name under which `docs/COMPAT.md` lists it.
     pub name: String,
-    /// Why; empty if another talk gives the reason.
+    /// The explanation. It is empty if another script gives it.
     pub reason: String,
 }
 
-/// Why two servers differ.
+/// The cause of a [`Difference`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DifferenceKind {
-    /// On purpose: Trellis does not do what the reference does.
+    /// `@differs`: Trellis deliberately deviates from beanstalkd.
     Deliberate,
-    /// The reference is newer than the beanstalkd that is installed.
+    /// `@age`: Trellis follows beanstalkd 1.13, and the installed version is 1.12.
     Version,
 }
 
-/// Who the servers are that a line is meant for.
+/// The servers against which a line runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppliesTo {
-    /// Both.
+    /// Trellis and beanstalkd.
     Both,
-    /// Trellis.
+    /// Only Trellis.
     Trellis,
-    /// The original.
+    /// Only beanstalkd.
     Beanstalkd,
 }
 
-/// One line of a talk.
+/// One step of a script, with its source line. A shorthand such as `works on` yields several steps with the same source
+/// line.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// Its number in the file, from 1.
+    /// The line number in the file, starting at 1.
     pub number: usize,
-    /// How it is written.
+    /// The text of the line, for failure messages.
     pub source: String,
-    /// For whom it is meant.
+    /// The servers against which the step runs.
     pub applies_to: AppliesTo,
-    /// What happens.
+    /// The action or expectation.
     pub event: Event,
 }
 
-/// Something that happens in a talk.
+/// An action or an expectation in a script.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Somebody says exactly these bytes.
+    /// A client sends exactly these bytes.
     Send {
-        /// Who.
+        /// The client's name.
         client: String,
-        /// What, line ends and body included.
+        /// The bytes, including line endings and any body.
         bytes: Template,
     },
-    /// Somebody hears a reply.
+    /// A client must receive this reply.
     Expect {
-        /// Who.
+        /// The client's name.
         client: String,
-        /// The reply's line without CRLF.
+        /// The reply line, without CRLF.
         line: Template,
-        /// Its body without CRLF; `None` takes whatever was announced.
+        /// The body, without CRLF. `None` accepts any body of the announced length.
         body: Option<Template>,
-        /// How many times in a row.
+        /// How many times in a row the reply is expected.
         times: usize,
-        /// How long after the listener's last word (or [`Event::FromHere`], if that is set, for
-        /// the lower bound); `None` for soon.
+        /// The expected delay since the client's last command. After an [`Event::MarkTime`], the lower bound is
+        /// measured from that mark instead. With `None`, only the general reply timeout applies.
         after: Option<Duration>,
     },
-    /// The next `(after …)` is no sooner than that long after this moment. What it counts from
-    /// happens on the server some time between here and the listener's last word.
+    /// `from here`: the lower bound of the next `(after …)` is measured from this moment. This is for a timer that the
+    /// server starts at some point between this line and the client's last command.
     MarkTime,
-    /// These people hear nothing for that long.
+    /// The clients must receive nothing for a period.
     ExpectSilence {
-        /// Who.
+        /// The clients' names.
         clients: Vec<String>,
-        /// How long.
+        /// The length of the period.
         duration: Duration,
     },
-    /// The server closes the connection, saying no more.
+    /// The server must close this client's connection without further output.
     ExpectClose(String),
-    /// Somebody opens a (new) connection; a first word does it too.
+    /// The client opens a new connection. Its first command would also open one.
     Connect(String),
-    /// Somebody shuts the sending side.
+    /// The client shuts down the sending side of its connection.
     HalfClose(String),
-    /// Somebody closes the connection.
+    /// The client closes its connection.
     Disconnect(String),
-    /// Time goes by.
+    /// The script sleeps for this long.
     Sleep(Duration),
-    /// Somebody asks for a YAML dictionary and looks at some of its keys.
+    /// A client requests statistics and checks the YAML mapping in the reply.
     CheckStats {
-        /// Who.
+        /// The client's name.
         client: String,
-        /// The command.
+        /// The `stats`, `stats-job` or `stats-tube` command.
         command: Template,
-        /// Whether to ask again until it is so, for a bounded time.
+        /// Whether to repeat the command until the checks pass or a timeout expires.
         eventually: bool,
-        /// What must be so.
+        /// The checks, all of which must pass.
         checks: Vec<Check>,
     },
-    /// Somebody asks for a list.
+    /// A client requests a list of tubes and checks it.
     CheckList {
-        /// Who.
+        /// The client's name.
         client: String,
-        /// The command.
+        /// The `list-tubes` or `list-tubes-watched` command.
         command: Template,
-        /// Whether to ask again until it is so, for a bounded time.
+        /// Whether to repeat the command until the check passes or a timeout expires.
         eventually: bool,
-        /// What must be so.
+        /// The condition on the list.
         check: ListCheck,
     },
-    /// The server gets SIGUSR1.
+    /// The server gets SIGUSR1, which starts drain mode.
     Drain,
-    /// The server is killed and started again on the same data, with other flags if given; all
-    /// connections are gone.
+    /// The server is killed and restarted on the same data, with new flags if any are given. All connections are
+    /// closed.
     Restart(Option<Vec<String>>),
-    /// The server is stopped for that long and then let go on.
+    /// The server process is paused for this long.
     Stall(Duration),
 }

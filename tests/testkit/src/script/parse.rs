@@ -1,3 +1,5 @@
+//! The parser of `.talk` files.
+
 use std::{collections::BTreeSet, fmt, path::Path, time::Duration};
 
 use super::{
@@ -5,12 +7,12 @@ use super::{
     Template,
 };
 
-/// A line that makes no sense in a talk.
+/// A syntax error in a script file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseError {
-    /// `file:line`
+    /// `file:line`, or the file and the script's title if the file ends inside a block.
     pub location: String,
-    /// What is wrong with it.
+    /// What is wrong at that location.
     pub message: String,
 }
 
@@ -22,11 +24,7 @@ impl fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-/// Reads all talks of one file.
-///
-/// # Errors
-///
-/// The first line that makes no sense.
+/// Parses all scripts in `source`, the content of `file`. Stops at the first error.
 pub fn parse(file: &Path, source: &str) -> Result<Vec<Script>, ParseError> {
     let mut scripts: Vec<Script> = Vec::new();
     let mut block = None;
@@ -97,7 +95,7 @@ pub fn parse(file: &Path, source: &str) -> Result<Vec<Script>, ParseError> {
     }
 }
 
-/// The numbers behind `edge` or `edges` in a comment: `edge 5`, `edges 5, 7-9`.
+/// Parses the edge case numbers of a comment that starts with `edge 5` or `edges 5, 7-9`.
 fn parse_edges(comment: &str) -> Vec<u32> {
     let comment = comment.trim();
     let list = comment
@@ -120,6 +118,8 @@ fn parse_edges(comment: &str) -> Vec<u32> {
     edges
 }
 
+/// The parser's position relative to a `@differs` or `@age` block: `None` outside one, and `Some(None)` before the
+/// block names a server.
 type Block = Option<Option<AppliesTo>>;
 
 fn apply_directive(directive: &str, script: &mut Script, block: &mut Block) -> Result<(), String> {
@@ -151,7 +151,8 @@ fn apply_directive(directive: &str, script: &mut Script, block: &mut Block) -> R
     Ok(())
 }
 
-/// Most lines are one event; those that set a scene are short for several.
+/// Parses one line. The shorthands `uses`, `watches only` and `works on` expand to several events, and any other line
+/// yields one.
 fn parse_events(text: &str) -> Result<Vec<Event>, SyntaxError> {
     let (client, rest) = text.split_once(' ').unwrap_or((text, ""));
     let exchange = |command: &str, reply: String| -> Result<[Event; 2], SyntaxError> {
@@ -315,9 +316,9 @@ fn parse_expect(client: String, reply: &str) -> Result<Event, SyntaxError> {
     })
 }
 
-/// `line | body`; a body that is empty is written `line | `.
+/// Splits `line | body` into its two parts. An empty body is written `line |`.
 fn split_body(text: &str) -> Result<(Template, Option<Template>), SyntaxError> {
-    // An empty body loses the space behind its bar when the line is trimmed.
+    // The line was trimmed, so no space follows the bar if the body is empty.
     let (line, body) = match text.strip_suffix(" |") {
         Some(line) => (line, Some("")),
         None => match text.split_once(" | ") {

@@ -1,3 +1,8 @@
+//! Runs one protocol script and compares the server's replies with the expected ones.
+//!
+//! A single thread executes the lines in order, with one connection per named client. The first mismatch ends the
+//! script.
+
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt, io, thread,
@@ -7,27 +12,28 @@ use std::{
 use super::{AppliesTo, Check, Event, Line, Script, SyntaxError, Template, template::Bindings};
 use crate::fixture::{EARLY_TOLERANCE, Fixture, ReadResult, ServerKind};
 
-/// How long an answer that should come soon may take. Generous: the machine may be busy.
+/// How long to wait for a reply that is expected at once, or for an `eventually` check to pass. It is generous because
+/// the machine may be busy.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between two tries of `eventually`.
+/// The pause between two attempts of an `eventually` check.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// How many of the last bytes heard and said a failure shows.
+/// How many of the latest commands, replies and connection events a failure shows.
 const TRANSCRIPT_LINES_MAX: usize = 16;
 
-/// Where a talk went wrong.
+/// The step at which a script failed, and the cause.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// `file:line`
+    /// `file:line`, or only the file if the failure is before the first line or after the last.
     pub location: String,
-    /// The talk's title.
+    /// The script's title.
     pub title: String,
-    /// The line as written.
+    /// The text of the failed line.
     pub line: String,
-    /// What was wrong.
+    /// A description of the mismatch.
     pub message: String,
-    /// The last words before it.
+    /// The latest commands, replies and connection events, oldest first.
     pub transcript: Vec<String>,
 }
 
@@ -41,11 +47,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Plays one talk to its end.
-///
-/// # Errors
-///
-/// The first line that does not go as written.
+/// Runs the lines of `script` that apply to `server_kind`, and stops at the first failure.
 pub(crate) fn run(
     script: &Script,
     server_kind: ServerKind,
@@ -104,7 +106,7 @@ impl From<SyntaxError> for StepError {
 
 #[derive(Default)]
 struct ClientState {
-    /// Bytes that came and were not looked at yet.
+    /// Bytes that were received but not yet consumed.
     buffer: Vec<u8>,
     closed: bool,
     last_sent_at: Duration,
@@ -114,7 +116,7 @@ struct Runner<'a> {
     fixture: &'a mut Fixture,
     clients: BTreeMap<String, ClientState>,
     bindings: Bindings,
-    /// Where [`Event::FromHere`] stands, until it is used.
+    /// The time of the latest [`Event::MarkTime`]. The next timed reply consumes it.
     marked_at: Option<Duration>,
     transcript: VecDeque<String>,
 }
@@ -190,7 +192,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Connects `who` if this is the first time that the name is mentioned.
+    /// Opens a connection for `client` unless it has one.
     fn ensure_connected(&mut self, client: &str) -> Result<(), StepError> {
         if !self.clients.contains_key(client) {
             self.fixture.connect(client)?;
@@ -260,7 +262,7 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// The next line without its CRLF.
+    /// Reads the next reply line and returns it without its CRLF.
     fn read_line(&mut self, client: &str, timeout: Duration) -> Result<Vec<u8>, StepError> {
         let deadline = self.fixture.now() + timeout;
         loop {
@@ -288,7 +290,7 @@ impl Runner<'_> {
         Ok(self.client_state(client)?.buffer.drain(..length).collect())
     }
 
-    /// Waits for more bytes; none until then, or the end, is wrong.
+    /// Reads once into the client's buffer. Fails if the connection is already closed or the deadline has passed.
     fn read_more(&mut self, client: &str, deadline: Duration) -> Result<(), StepError> {
         let remaining = deadline.saturating_sub(self.fixture.now());
         let closed = self.client_state(client)?.closed;
@@ -368,7 +370,7 @@ impl Runner<'_> {
                 None if line == b"NOT_FOUND" => None,
                 None => return Err(StepError(format!("{client} hears {}", quote(&line)))),
             };
-            // A look that fails half-way must not leave variables behind.
+            // Work on a copy, so that a check that fails partway binds no variables.
             let mut bindings = self.bindings.clone();
             let message = match verify(yaml.as_deref(), &mut bindings) {
                 Ok(()) => {
@@ -384,7 +386,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Answers that nobody listened to are as wrong as missing ones.
+    /// Fails if a client's buffer contains bytes that no line has consumed. It does not read the sockets again.
     fn check_no_extra_output(&mut self) -> Result<(), StepError> {
         for (client, state) in &self.clients {
             if !state.buffer.is_empty() {
@@ -397,8 +399,8 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Connections of earlier talks may still be on their way out. The usher who waits for that
-    /// stays, so that his own going does not disturb the figures.
+    /// Waits until the connections of earlier scripts have closed. The polling client stays connected, because its
+    /// disconnect would change the counters during the script.
     fn wait_until_alone(&mut self) -> Result<(), StepError> {
         let checks = Check::parse_all("current-connections=1")?;
         self.query(
@@ -437,7 +439,7 @@ impl Runner<'_> {
     }
 }
 
-/// The length of the body that a reply's line announces.
+/// Returns the body length from an `OK`, `RESERVED` or `FOUND` reply line.
 fn announced_body_length(line: &[u8]) -> Option<usize> {
     let mut words = line.split(|byte| *byte == b' ');
     let index = match words.next()? {
@@ -448,6 +450,7 @@ fn announced_body_length(line: &[u8]) -> Option<usize> {
     std::str::from_utf8(words.nth(index)?).ok()?.parse().ok()
 }
 
+/// Escapes, quotes and truncates `bytes` for a failure message.
 fn quote(bytes: &[u8]) -> String {
     const QUOTED_BYTES_MAX: usize = 300;
     let text = bytes[..bytes.len().min(QUOTED_BYTES_MAX)].escape_ascii();

@@ -1,3 +1,5 @@
+//! Runs a set of protocol scripts against one backend and collects the results.
+
 use std::{
     fmt,
     sync::{
@@ -11,24 +13,24 @@ use std::{
 use super::{Failure, Script, run};
 use crate::fixture::Backend;
 
-/// Talks that are played at the same time: most of them only wait.
+/// How many scripts of the first phase run concurrently. It can be high because scripts mostly wait.
 const CONCURRENT_SCRIPTS_MAX: usize = 48;
 
-/// Servers that are started for one talk each, at the same time: starting one is work.
+/// How many `@fresh` scripts run concurrently. It is low because starting their servers is expensive.
 const CONCURRENT_SERVERS_MAX: usize = 6;
 
-/// What became of a backend's talks.
+/// The results of running scripts against one backend.
 #[derive(Debug)]
 pub struct Report {
-    /// The backend.
+    /// The backend's name.
     pub backend: String,
-    /// How many went as written.
+    /// The number of scripts that passed.
     pub passed: usize,
-    /// Those that did not.
+    /// A description of each failure.
     pub failures: Vec<String>,
-    /// Those that cannot be played there: title and reason.
+    /// The title of each script that this backend cannot run, and the reason.
     pub skipped: Vec<(String, String)>,
-    /// Wall time of it all.
+    /// The duration of the whole suite.
     pub elapsed: Duration,
 }
 
@@ -51,8 +53,8 @@ impl fmt::Display for Report {
     }
 }
 
-/// Plays all talks in a backend: those that keep to themselves side by side, then those with a
-/// server of their own, then those that must be alone, one by one.
+/// Runs `scripts` in three phases: the ordinary ones concurrently, then the `@fresh` ones concurrently on dedicated
+/// servers, and then the `@alone` ones one at a time.
 pub fn run_suite(backend: &Backend, scripts: &[Script]) -> Report {
     let start = Instant::now();
     let report = Mutex::new(Report {

@@ -1,9 +1,11 @@
+//! Byte templates with variables, from which scripts build commands and match replies.
+
 use std::{collections::BTreeMap, fmt};
 
-/// Bytes with holes: literals, and variables such as `$job` or `$job+1`.
+/// A sequence of literal bytes and variables such as `$job` or `$job+1`.
 ///
-/// Written with the escapes `\r \n \t \0 \s` (space) `\\ \$ \{ \| \xNN` and repetition: `{ab*3}`
-/// is `ababab`.
+/// The source form supports the escapes `\r \n \t \0 \s` (space) and `\\ \$ \{ \| \xNN`, and repetition: `{ab*3}` is
+/// `ababab`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Template(Vec<Piece>);
 
@@ -13,7 +15,7 @@ enum Piece {
     Variable { name: String, offset: u64 },
 }
 
-/// Why a text cannot be read, or filled in.
+/// A part of a script line is malformed, or refers to a variable without a usable value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyntaxError(pub String);
 
@@ -23,15 +25,11 @@ impl fmt::Display for SyntaxError {
     }
 }
 
-/// What the variables of a talk stand for so far.
+/// The current values of a script's variables, by name.
 pub(crate) type Bindings = BTreeMap<String, String>;
 
 impl Template {
-    /// Reads the written form.
-    ///
-    /// # Errors
-    ///
-    /// An unknown escape, an unfinished repetition, or a `$` without a name.
+    /// Parses the source form. Fails on an invalid escape, an unfinished repetition, or a `$` without a name.
     pub fn parse(source: &str) -> Result<Self, SyntaxError> {
         let mut template = Self::default();
         let mut rest = source;
@@ -83,19 +81,19 @@ impl Template {
         Ok(template)
     }
 
-    /// The same with `bytes` behind.
+    /// Returns this template followed by literal `bytes`.
     pub fn append_bytes(mut self, bytes: &[u8]) -> Self {
         self.push(bytes);
         self
     }
 
-    /// The same with another text behind.
+    /// Returns this template followed by `other`.
     pub fn append(mut self, other: Self) -> Self {
         self.0.extend(other.0);
         self
     }
 
-    /// The bytes, with every variable filled in.
+    /// Returns the bytes with each variable replaced by its value. Fails if a variable is unbound.
     pub(crate) fn render(&self, bindings: &Bindings) -> Result<Vec<u8>, SyntaxError> {
         let mut bytes = Vec::new();
         for piece in &self.0 {
@@ -112,8 +110,8 @@ impl Template {
         Ok(bytes)
     }
 
-    /// Whether `heard` is this text; variables that stand for nothing yet take one word each.
-    /// `$_` takes a word and forgets it.
+    /// Whether `received` matches the template. An unbound variable captures one word and is added to `bindings`. `$_`
+    /// matches any word without capturing it.
     pub(crate) fn matches(
         &self,
         received: &[u8],
@@ -195,7 +193,8 @@ fn parse_escape(rest: &str) -> Result<(u8, usize), SyntaxError> {
     Ok((byte, 2))
 }
 
-/// `{text*3}`; the text may hold escapes and variables but no other repetition.
+/// Parses `{text*3}` at the start of `rest`. Returns the inner template, the count, and the number of source bytes
+/// consumed. Repetitions cannot be nested.
 fn parse_repetition(rest: &str) -> Result<(Template, usize, usize), SyntaxError> {
     let unfinished = || SyntaxError(format!("unfinished repetition at {rest:?}"));
     let end = rest.find('}').ok_or_else(unfinished)?;

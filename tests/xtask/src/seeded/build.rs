@@ -1,3 +1,5 @@
+//! Builds the test binaries and programs with the seeded bugs compiled in.
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -11,19 +13,21 @@ use serde_json::Value;
 
 use super::suite::{Program, Step};
 
-/// The feature that compiles the bugs in; nothing else ever asks for it.
+/// The Cargo feature that compiles the bugs in. No manifest enables it, which `tidy` checks.
 const FEATURE: &str = "trellis-types/seeded-bugs";
 
-/// The suites with all bugs in them, built when they are first asked for.
+/// The executables that contain the seeded bugs. Each is built on first use.
 pub(super) struct Artifacts {
     root: PathBuf,
+    /// The test binaries by package. A key of the form `package/name` marks a program that has been built.
     built: BTreeMap<String, Vec<TestBinary>>,
-    /// A folder of ours beside what is built.
+    /// The directory for this command's files, next to the `xtask` executable.
     pub(super) dir: PathBuf,
 }
 
-/// One program with a test harness.
+/// An executable with a test harness.
 struct TestBinary {
+    /// Cargo's kind of target, such as `lib` or `test`.
     kind: String,
     name: String,
     path: PathBuf,
@@ -40,7 +44,7 @@ impl Artifacts {
         })
     }
 
-    /// The programs of a step.
+    /// Returns the executables that a step runs, and builds them if necessary.
     pub(super) fn programs(&mut self, step: &Step) -> anyhow::Result<Vec<PathBuf>> {
         if let Program::Binary(name, _) = step.program {
             return Ok(vec![self.binary(step.package, name)?]);
@@ -74,7 +78,7 @@ impl Artifacts {
         Ok(found)
     }
 
-    /// The folder in which cargo would run the tests of a package.
+    /// Returns the directory in which Cargo would run the package's tests.
     pub(super) fn package_dir(&self, package: &str) -> PathBuf {
         match package.strip_prefix("trellis-") {
             Some("tests") => self.root.join("tests"),
@@ -83,7 +87,9 @@ impl Artifacts {
         }
     }
 
-    /// A binary with all bugs in it, apart from the product's, which lies where cargo laid it.
+    /// Builds a program with the seeded bugs, and returns its path in this command's directory.
+    ///
+    /// Cargo writes it over the normal build of the program, so that one is saved first and put back afterwards.
     pub(super) fn binary(&mut self, package: &str, name: &str) -> anyhow::Result<PathBuf> {
         let seeded_path = self.dir.join("bin").join(name);
         let key = format!("{package}/{name}");
@@ -111,7 +117,7 @@ impl Artifacts {
         Ok(seeded_path)
     }
 
-    /// What cargo says of a build with the feature.
+    /// Runs Cargo with the seeded bugs compiled in, and returns its JSON messages.
     fn run_cargo(
         &self,
         subcommand: &str,
@@ -138,7 +144,7 @@ impl Artifacts {
     }
 }
 
-/// What one message of cargo says of a suite.
+/// Returns the test binary that a Cargo message announces, or `None` for any other message.
 fn parse_test_binary(message: &Value) -> Option<TestBinary> {
     if message["reason"] != "compiler-artifact" || message["profile"]["test"] != true {
         return None;

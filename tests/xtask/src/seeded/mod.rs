@@ -1,9 +1,10 @@
-//! `cargo xtask seeded-bugs`: plants one classic bug after the other and sees that a suite finds it.
+//! `cargo xtask seeded-bugs`: tests the test suites, by enabling one known bug at a time and checking that a suite
+//! fails.
 //!
-//! The suites are built once with all bugs in (`crates/types/src/seeded.rs`); `SEEDED_BUG` chooses one
-//! for a run. Each bug has a story that was made to show it (`plan`), which is told without and with the
-//! bug; if it notices nothing, or with `--every`, whole suites look, too. A bug that no suite finds is
-//! a defect of the suites.
+//! The suites are built once with all bugs of `trellis_types::seeded` compiled in, and the variable `SEEDED_BUG`
+//! selects one for a run. Each bug has a *targeted test* that was written to expose it. That test first runs without
+//! the bug, as a control, and then with it. If it misses the bug, or with `--every`, whole suites run too. A bug that
+//! no suite finds shows a gap in the tests.
 
 mod build;
 mod plan;
@@ -21,20 +22,20 @@ use report::{Detection, Report};
 use runner::{Outcome, run_suite};
 use suite::Suite;
 
-/// What was asked for on the command line.
+/// The command-line options.
 #[derive(Default)]
 struct Options {
-    /// These bugs; all if none is named.
+    /// `--only`: the bugs to enable. Empty means all.
     bugs: Vec<Bug>,
-    /// These instruments instead of those that are expected to find a bug.
+    /// `--with`: the suites to run instead of each bug's targeted test and default suites.
     suites: Vec<Suite>,
-    /// Goes on to the dearer instruments after one has found the bug.
+    /// `--every`: continue with the more expensive suites after one has found the bug.
     run_all_suites: bool,
-    /// Leaves the run without a bug out.
+    /// `--no-control`: skip the runs without a bug.
     skip_control: bool,
 }
 
-/// Hunts. True if every bug was found, and nothing where none was planted.
+/// Returns whether every selected bug was found. Returns an error if a control run does not pass.
 pub(crate) fn run(root: &Path, args: &[String]) -> anyhow::Result<bool> {
     let options = parse_options(args)?;
     let bugs = match options.bugs.is_empty() {
@@ -47,7 +48,7 @@ pub(crate) fn run(root: &Path, args: &[String]) -> anyhow::Result<bool> {
     };
     let mut artifacts = Artifacts::new(root)?;
     let mut report = Report::open(root, &artifacts)?;
-    // Unless instruments were named, a bug's own story is asked first.
+    // A bug's targeted test runs first, unless `--with` names the suites.
     let targeted_test_for = |bug: Bug| options.suites.is_empty().then(|| plan::targeted_test(bug));
     let mut passed = true;
     if !options.skip_control {

@@ -1,10 +1,12 @@
+//! Maps each seeded bug to the test and the suites that are expected to find it.
+
 use trellis_types::seeded::Bug;
 
 use super::suite::Suite::{
     self, Consensus, Disks, Machine, Model, Node, NodeUnits, Processes, Simulation, Store,
 };
 
-/// The story that was made to show a bug, and who tells it.
+/// Returns the suite and name of the test that was written to expose the bug.
 #[rustfmt::skip]
 pub(super) fn targeted_test(bug: Bug) -> (Suite, &'static str) {
     match bug {
@@ -59,7 +61,7 @@ pub(super) fn targeted_test(bug: Bug) -> (Suite, &'static str) {
     }
 }
 
-/// What should find a bug, the cheapest first.
+/// Returns the suites that are expected to find the bug, cheapest first.
 pub(super) fn suites(bug: Bug) -> &'static [Suite] {
     match bug {
         Bug::DedupeNotInSnapshot
@@ -67,9 +69,10 @@ pub(super) fn suites(bug: Bug) -> &'static [Suite] {
         | Bug::MapOrderInApply
         | Bug::TtrNotInSnapshot
         | Bug::StaleOwnerSettles => &[Machine, Node, Simulation, Processes],
-        // An origin is suspended before it ends, so that its waits would get nothing anyway.
+        // The leader suspends an incarnation before ending it, so in a cluster its blocked reserves would get no job
+        // anyway.
         Bug::HoldsBeforeWaits => &[Machine],
-        // Of managed queues.
+        // Bugs in managed queues.
         Bug::DeathUncounted
         | Bug::NodeLossIsFailure
         | Bug::OldLeaseSettles
@@ -84,7 +87,7 @@ pub(super) fn suites(bug: Bug) -> &'static [Suite] {
         | Bug::LoopUnseen => &[Machine],
         Bug::KeyDelayIgnored | Bug::RunSkipsMessage => &[Machine, Simulation],
         Bug::DeliversWithoutLease | Bug::LeaseOutlivesItsEnd => &[NodeUnits, Model],
-        // Of several groups.
+        // Bugs in sharding.
         Bug::StaleJobTold | Bug::TakesEverywhere => &[NodeUnits],
         Bug::PutIgnoresOwner => &[Machine, NodeUnits],
         Bug::GrantToDeadSession
@@ -96,7 +99,7 @@ pub(super) fn suites(bug: Bug) -> &'static [Suite] {
         | Bug::VoteNotPersisted
         | Bug::AppliedIndexNotAtomic
         | Bug::StateAheadOfLog => &[Store, Disks, Processes],
-        // No disk here forgets pages after a failed sync, so only an engine made for it shows it.
+        // No disk in the other suites drops pages after a failed sync. Only a test double in `store` does.
         Bug::FsyncErrorTrusted => &[Store],
         Bug::LogHoleAccepted
         | Bug::TornTailInTheMiddle

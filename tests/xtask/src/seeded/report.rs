@@ -1,3 +1,5 @@
+//! Prints the results of `cargo xtask seeded-bugs` and saves them for the fault report.
+
 use std::{
     fs::{self, File},
     io::Write,
@@ -11,7 +13,7 @@ use trellis_types::seeded::Bug;
 
 use super::{build::Artifacts, runner::Outcome, suite::Suite};
 
-/// One instrument that found a bug.
+/// A suite's failure that revealed a bug.
 pub(super) struct Detection {
     pub(super) suite: Suite,
     pub(super) test: String,
@@ -19,7 +21,7 @@ pub(super) struct Detection {
     pub(super) elapsed: Duration,
 }
 
-/// The table, and the same as one JSON object a line for `make fault-report`.
+/// Collects a table for the terminal, and writes one JSON line per bug for `make fault-report`.
 pub(super) struct Report {
     results: File,
     commit: String,
@@ -27,8 +29,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Results go to the file that `SEEDED_RESULTS` names, else to one beside what is built. What
-    /// an earlier run found stays; the newest line of a bug counts.
+    /// Opens the file that `SEEDED_RESULTS` names, or else `results.jsonl` in this command's directory. Results are
+    /// appended, and the latest line for a bug supersedes earlier ones.
     pub(super) fn open(root: &Path, artifacts: &Artifacts) -> anyhow::Result<Self> {
         let path = std::env::var_os("SEEDED_RESULTS")
             .map_or_else(|| artifacts.dir.join("results.jsonl"), Into::into);
@@ -52,7 +54,7 @@ impl Report {
         })
     }
 
-    /// How a story or an instrument fared without a bug. True if it objects to nothing.
+    /// Prints the outcome of a run without a bug, and returns whether it passed.
     pub(super) fn print_control(&self, name: &str, outcome: &Outcome) -> bool {
         let (passes, summary) = match outcome {
             Outcome::Passed { elapsed } => {
@@ -65,7 +67,7 @@ impl Report {
         passes
     }
 
-    /// Says at once what came of one attempt.
+    /// Prints the outcome of one suite with a bug enabled.
     pub(super) fn print_attempt(&self, bug: Bug, suite: Suite, outcome: &Outcome) {
         let summary = match outcome {
             Outcome::Passed { elapsed } => {
@@ -88,7 +90,7 @@ impl Report {
         println!("{}: {} {summary}", bug.name(), suite.name());
     }
 
-    /// What became of one bug.
+    /// Records the final result for a bug. The table shows only its first detection.
     pub(super) fn add(
         &mut self,
         bug: Bug,
@@ -124,7 +126,6 @@ impl Report {
         Ok(())
     }
 
-    /// Prints the table.
     pub(super) fn print_table(self) -> anyhow::Result<()> {
         println!(
             "\n{:<27} {:<11} {:>7}  test: what it says",

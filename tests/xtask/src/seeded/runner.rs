@@ -1,3 +1,5 @@
+//! Runs a suite with or without a seeded bug, and extracts the failure from its output.
+
 use std::{
     io::{BufRead, BufReader, Read},
     path::Path,
@@ -15,24 +17,25 @@ use super::{
     suite::{Program, Step, Suite},
 };
 
-/// How an instrument fared.
+/// The result of running a suite.
 pub(super) enum Outcome {
-    /// It came to its end and objects to nothing.
+    /// The suite finished without a failure.
     Passed { elapsed: Duration },
-    /// It objects.
+    /// The suite reported a failure.
     Failed {
-        /// What failed.
+        /// The name of the test or program that failed.
         test: String,
-        /// In its own words.
+        /// The start of the failure message.
         message: String,
-        /// Since it was started.
+        /// The time since the suite started.
         elapsed: Duration,
     },
-    /// It did not come to its end in time, which proves nothing on a busy machine.
+    /// The suite timed out, which can happen on a busy machine, or did too little work for the checker.
     Inconclusive { elapsed: Duration },
 }
 
-/// Runs an instrument with a bug, or without any; of its tests `only` the one of that name, if given.
+/// Runs a suite, with `bug` enabled if one is given. If `test_name` is given, it is passed on as a filter, and it is an
+/// error if no test has that name.
 pub(super) fn run_suite(
     artifacts: &mut Artifacts,
     suite: Suite,
@@ -40,7 +43,7 @@ pub(super) fn run_suite(
     test_name: Option<&str>,
 ) -> anyhow::Result<Outcome> {
     let steps = suite.steps();
-    // Building is no part of it.
+    // Build everything first, so that the reported time excludes compilation.
     let mut programs = Vec::new();
     for step in &steps {
         programs.extend(
@@ -99,19 +102,19 @@ fn step_command(artifacts: &Artifacts, step: &Step, program: &Path) -> Command {
     let mut command = Command::new(program);
     command
         .current_dir(match step.program {
-            // What it leaves behind is nobody's.
+            // Run a program in this command's directory, so that its files do not end up in the checkout.
             Program::Binary(..) => artifacts.dir.clone(),
             _ => artifacts.package_dir(step.package),
         })
         .env("TRELLIS_BIN", artifacts.dir.join("bin/trellis"))
         .env("RUST_BACKTRACE", "0")
-        // Nothing that a bug has caused is a regression to be kept.
+        // A failure that a seeded bug causes must not be saved as a regression case.
         .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     match &step.program {
-        // Panics are told at once, and so is each failed test.
+        // `--nocapture` makes panic messages appear at once, instead of at the end of the run.
         Program::UnitTests | Program::Tests(_) | Program::Module(..) => {
             command.args(["--nocapture", "--test-threads", "2"]);
         }
@@ -122,9 +125,9 @@ fn step_command(artifacts: &Artifacts, step: &Step, program: &Path) -> Command {
     command
 }
 
-/// What was seen of one program.
+/// The output and result of one program.
 struct ProgramOutput {
-    /// Both its outputs, in about the order of their coming.
+    /// The lines of standard output and standard error, in approximately the order of arrival.
     lines: Vec<String>,
     failed: bool,
     timed_out: bool,
@@ -155,7 +158,7 @@ impl ProgramOutput {
             let sender = sender.clone();
             thread::spawn(move || {
                 for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
-                    // Who does not listen any more has seen enough.
+                    // Sending fails only if the receiver has stopped early and needs no more output.
                     let _ = sender.send(String::from_utf8_lossy(&line).into_owned());
                 }
             });
@@ -173,7 +176,7 @@ impl ProgramOutput {
                     let is_failure = failed_test(&line).is_some();
                     captured.lines.push(line);
                     if is_failure && stop_at_first_failure {
-                        // Its last words may still be on their way through the other pipe.
+                        // The panic message may still be on its way through the other pipe.
                         while let Ok(line) = receiver.recv_timeout(Duration::from_millis(300)) {
                             captured.lines.push(line);
                         }
@@ -193,7 +196,7 @@ impl ProgramOutput {
         Ok(captured)
     }
 
-    /// Whether a test of that name was begun.
+    /// Returns whether the output shows that a test with this name was started.
     fn ran_test(&self, name: &str) -> bool {
         self.lines
             .iter()
@@ -205,13 +208,13 @@ impl ProgramOutput {
             })
     }
 
-    /// Whether too little happened for the checker to say anything.
+    /// Returns whether the checker rejected the run for doing too little work, and found no violation.
     fn is_inconclusive(&self) -> bool {
         let has_line = |prefix: &str| self.lines.iter().any(|line| line.starts_with(prefix));
         has_line("REJECTED: ") && !has_line("BROKEN ")
     }
 
-    /// What it objects to, if it does.
+    /// Returns the name of the failed test or program and its message, or `None` if nothing failed.
     fn failure(&self, step: &Step) -> Option<(String, String)> {
         if let Some(test) = self.lines.iter().find_map(|line| failed_test(line)) {
             return Some((test.to_owned(), self.panic_message(test)));
@@ -229,8 +232,8 @@ impl ProgramOutput {
             return Some(("the whole suite".to_owned(), message));
         };
         let subcommand = args.first().copied().unwrap_or_default();
-        // The simulation says which promise of the list is broken, and on the next line by what; and
-        // in the end which seed it was. The model says it behind the line that shows how to replay.
+        // The simulation starts a violation with `BROKEN` and later names the seed. The disk tests print `FALLS SHORT`.
+        // The model checker prints its violation after the replay command.
         let violation_line = self
             .lines
             .iter()
@@ -258,7 +261,7 @@ impl ProgramOutput {
         Some((name, message))
     }
 
-    /// What a test said when it panicked.
+    /// Returns the panic message of a failed test.
     fn panic_message(&self, test: &str) -> String {
         let prefix = format!("thread '{test}'");
         let panic_line = self
@@ -276,7 +279,7 @@ impl ProgramOutput {
         last.map_or("it ended badly", |line| line.trim()).to_owned()
     }
 
-    /// A message that begins there, up to what is enough to know it by.
+    /// Returns the message that begins at line `start`, shortened to four lines and 400 characters.
     fn message_from(&self, start: usize) -> String {
         let lines: Vec<&str> = self
             .lines
@@ -295,18 +298,18 @@ impl ProgramOutput {
     }
 }
 
-/// Whether the last part of a test's path is that name.
+/// Returns whether the last segment of a test's path is `name`.
 fn has_name(test: &str, name: &str) -> bool {
     test.rsplit("::").next() == Some(name)
 }
 
-/// The name of the test that failed, if the line says so.
+/// Parses a line of the form `test NAME ... FAILED` and returns the name.
 fn failed_test(line: &str) -> Option<&str> {
     line.strip_prefix("test ")?.strip_suffix(" ... FAILED")
 }
 
 fn kill_and_wait(child: &mut Child) -> anyhow::Result<()> {
-    // It may have ended by itself.
+    // The child may already have exited.
     let _ = child.kill();
     child.wait()?;
     Ok(())

@@ -1,46 +1,48 @@
+//! The suites that can detect a seeded bug, and the programs that each one runs.
+
 use std::time::Duration;
 
-/// What can find a bug, the cheapest first.
+/// A test suite. The variants are ordered from cheapest to most expensive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suite {
-    /// The machine's own stories, its paper cluster and its twin.
+    /// The integration tests of the state machine, including its replay and differential tests.
     Machine,
-    /// Small pure parts of a node, and the stories of an origin.
+    /// The unit tests of the `node` crate, including those of the session table.
     NodeUnits,
-    /// Random walks through the protocol as a small model.
+    /// Random walks of the model checker.
     Model,
-    /// The store over real folders: crashes, flipped bits, failing disks.
+    /// The tests of the `store` crate, with crashes, flipped bits and failing disks.
     Store,
-    /// Raft of several nodes in one process.
+    /// Raft clusters in one process.
     Consensus,
-    /// Whole nodes in one process.
+    /// Clusters of complete nodes in one process.
     Node,
-    /// Whole nodes in simulated time, with faults; the checker's word on it.
+    /// The deterministic simulation, whose histories the checker verifies.
     Simulation,
-    /// Real processes on disks that lose what was not synced, as root; the checker's word on it.
+    /// Server processes on a file system that loses unsynced data. It requires root.
     Disks,
-    /// Real processes under a recorded load; the checker's word on it.
+    /// Server processes in failover tests, and under a recorded load that the checker verifies.
     Processes,
 }
 
-/// One run of one program.
+/// One part of a suite: a program or a set of test binaries.
 pub(super) struct Step {
-    /// Whose.
+    /// The Cargo package that contains the program.
     pub(super) package: &'static str,
     pub(super) program: Program,
-    /// Not before this is over is it given up.
+    /// The time after which an executable of this step is killed and the result is inconclusive.
     pub(super) timeout: Duration,
 }
 
-/// What is run.
+/// The kind of executable that a step runs.
 pub(super) enum Program {
     /// The tests in the package's library.
     UnitTests,
-    /// The tests of a file in `tests/`; of all of them for `None`.
+    /// The integration test target with this name, or all of the package's for `None`.
     Tests(Option<&'static str>),
     /// One module of a test binary: the binary's name, and the prefix of the tests' names.
     Module(&'static str, &'static str),
-    /// A binary, with arguments.
+    /// A program's name and its arguments.
     Binary(&'static str, &'static [&'static str]),
 }
 
@@ -132,13 +134,13 @@ impl Suite {
         }
     }
 
-    /// Whether it starts processes of the product.
+    /// Returns whether the suite starts the `trellis` server.
     pub(super) fn needs_server_binary(self) -> bool {
         matches!(self, Self::Disks | Self::Processes)
     }
 
-    /// Whether its run can be cut off when it has found something: not if it started processes of
-    /// its own, which it ends itself.
+    /// Returns whether the suite may be killed at its first failed test. The process tests must finish, so that they
+    /// stop the servers that they started.
     pub(super) fn can_stop_early(self) -> bool {
         !matches!(self, Self::Processes)
     }

@@ -18,7 +18,7 @@ use tiers::{TIERS, Test, Tiers};
 
 const TIERS_FILE: &str = "tests/tiers.toml";
 
-/// The slots of `.config/nextest.toml` per core.
+/// The number of nextest thread slots per core. `.config/nextest.toml` sets how many slots each test takes.
 const SLOTS_PER_CORE: usize = 7;
 
 /// Runs the selected tests. Returns false if any failed, or was skipped while `CI` is set.
@@ -30,7 +30,7 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
         selected.push(tier);
         args = &args[1..];
     }
-    // nextest would run the union of such an expression and the tiers' own.
+    // nextest would run the union of the user's filterset and that of the tiers, instead of their intersection.
     ensure!(
         !args
             .iter()
@@ -69,7 +69,7 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
         let mut nextest = nextest(root, "run");
         nextest.args(["--color", "never", "--filterset", &filter]);
         if std::env::var_os("NEXTEST_TEST_THREADS").is_none() {
-            // Some tests need most of the slots of two cores.
+            // Some tests require most of the slots of two cores, so assume at least two.
             let cores = std::thread::available_parallelism()?.get().max(2);
             nextest.env("NEXTEST_TEST_THREADS", (cores * SLOTS_PER_CORE).to_string());
         }

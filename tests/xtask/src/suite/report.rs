@@ -19,7 +19,7 @@ impl Report {
         self.durations.extend(parse_pass(line));
     }
 
-    /// The longest durations, the longest first.
+    /// Returns the `count` slowest tests that passed, slowest first.
     pub(super) fn slowest(&mut self, count: usize) -> &[(f64, String)] {
         self.durations.sort_by(|a, b| b.0.total_cmp(&a.0));
         &self.durations[..count.min(self.durations.len())]

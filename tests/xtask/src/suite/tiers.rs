@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail, ensure};
 use serde::Deserialize;
 
-/// All tiers. The first has every test that no group names.
+/// The names of all tiers. A test that no group names is in the first.
 pub(super) const TIERS: [&str; 5] = ["main", "compat", "upgrade", "faults", "nightly"];
 
 #[derive(Debug, Deserialize)]
@@ -15,7 +15,7 @@ pub(super) struct Tiers {
     pub(super) groups: Vec<Group>,
 }
 
-/// Something that not every machine or checkout has.
+/// A prerequisite of some tests, such as root access, that a machine or checkout may lack.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Requirement {
@@ -80,12 +80,13 @@ impl Tiers {
         Ok(assigned)
     }
 
-    /// The tier of a test in this group, or in none.
+    /// Returns the tier of a group, or the default tier for `None`.
     pub(super) fn tier_of(&self, group: Option<usize>) -> &str {
         group.map_or(TIERS[0], |index| &self.groups[index].tier)
     }
 
-    /// The nextest filterset of the tests whose group, or lack of one, `runs` accepts.
+    /// Builds the nextest filterset for the groups that `runs` accepts. `None` stands for the tests that are in no
+    /// group.
     pub(super) fn filter(&self, runs: impl Fn(Option<usize>) -> bool) -> String {
         let includes_rest = runs(None);
         let exceptions: String = (0..self.groups.len())
@@ -110,6 +111,7 @@ pub(super) fn check_tier(name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Splits a pattern into the ID of a test binary and a prefix of test names, which may be empty.
 fn split_pattern(pattern: &str) -> (&str, &str) {
     pattern.split_once(' ').unwrap_or((pattern, ""))
 }

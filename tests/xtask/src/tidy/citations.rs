@@ -1,11 +1,11 @@
-//! What comments cite of `docs/design.md` and `docs/protocol.md` stands there: `design 5.2`, `P4`,
-//! `protocol 5.3`, `edges 2, 7-9`.
+//! Checks that citations of `docs/design.md` and `docs/protocol.md` refer to numbers that exist there. Examples are
+//! `design 5.2`, `P4`, `protocol 5.3` and `edges 2, 7-9`.
 
 use std::collections::BTreeSet;
 
 use super::{Finding, SourceFile, Tree};
 
-/// The word before a number, and what the number is one of.
+/// The words that start a citation, each with the kind of the numbers that follow it.
 const CITATION_PREFIXES: &[(&str, CitationKind)] = &[
     ("design", CitationKind::Design),
     ("protocol", CitationKind::Protocol),
@@ -26,7 +26,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let (Some(design), Some(protocol)) =
         (find_file("docs/design.md"), find_file("docs/protocol.md"))
     else {
-        return Vec::new(); // `documents` says that it is missing.
+        return Vec::new(); // The `documents` rule reports the missing file.
     };
     let mut defined = defined_numbers(design, CitationKind::Design);
     defined.extend(defined_numbers(protocol, CitationKind::Protocol));
@@ -51,8 +51,8 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// The numbers that a document gives: of headings, of paragraphs that begin with a bold one, and of
-/// the items of lists, which are the edges.
+/// Returns the numbers that a document defines: those of headings, those in bold at the start of a paragraph, and those
+/// of list items, which count as edge cases.
 fn defined_numbers(document: &SourceFile, kind: CitationKind) -> BTreeSet<(CitationKind, String)> {
     let numbers = document.lines().filter_map(|(_, line)| {
         if let Some(bold) = line.strip_prefix("**") {
@@ -77,8 +77,8 @@ fn defined_numbers(document: &SourceFile, kind: CitationKind) -> BTreeSet<(Citat
         .collect()
 }
 
-/// The words of a file's comments with their lines; of a document, all words. An empty word stands
-/// where a comment ends: a citation may go on in the next line, but not behind code.
+/// Returns the words of a file's comments, or all words of a Markdown file, with their line numbers. A line without a
+/// comment yields an empty word, so a citation can continue on the next line but not across code.
 fn comment_words<'a>(file: &'a SourceFile) -> Vec<(usize, &'a str)> {
     let comment = |line: &'a str| match file.path.rsplit('.').next().unwrap_or_default() {
         "md" => Some(line),
@@ -99,7 +99,7 @@ fn comment_words<'a>(file: &'a SourceFile) -> Vec<(usize, &'a str)> {
     words
 }
 
-/// Everything that is cited, with its line.
+/// Returns the line, kind and number of each citation.
 fn citations<'a>(words: &[(usize, &'a str)]) -> Vec<(usize, CitationKind, &'a str)> {
     let mut found = Vec::new();
     for (index, (line, word)) in words.iter().enumerate() {
@@ -113,7 +113,8 @@ fn citations<'a>(words: &[(usize, &'a str)]) -> Vec<(usize, CitationKind, &'a st
         else {
             continue;
         };
-        // A list of numbers: `5.1, 1.6 to 1.8 and 7`. Any other word, or a stop, ends it.
+        // Read a list of numbers such as `5.1, 1.6 to 1.8 and 7`. Any other word, or punctuation other than a comma,
+        // ends it.
         for (line, word) in words.iter().skip(index + 1) {
             if matches!(*word, "and" | "or" | "to") {
                 continue;
@@ -131,7 +132,7 @@ fn citations<'a>(words: &[(usize, &'a str)]) -> Vec<(usize, CitationKind, &'a st
     found
 }
 
-/// `7` or `5.3`.
+/// Returns whether `text` is a section number such as `7` or `5.3`.
 fn is_number(text: &str) -> bool {
     text.split('.')
         .all(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit()))

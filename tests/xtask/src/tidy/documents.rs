@@ -1,4 +1,5 @@
-//! The documents a user is promised exist, and what they point at exists too.
+//! Checks that the required documents exist, that relative links in Markdown files have a target, and that the exit
+//! codes are documented.
 
 use super::{Finding, Tree};
 
@@ -44,7 +45,8 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Every exit code is documented. The settings reference is generated, so it needs no check.
+/// Checks that `docs/operations.md` has a table row for each exit code of the CLI. The settings reference is generated,
+/// so it needs no such check.
 fn check_exit_codes(tree: &Tree, findings: &mut Vec<Finding>) {
     let document = "docs/operations.md";
     let find_file = |path: &str| tree.files.iter().find(|file| file.path == path);
@@ -70,7 +72,7 @@ fn check_exit_codes(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// The targets of `[text](target)` that are files here.
+/// Returns the local targets of the `[text](target)` links in a line, without their fragments.
 fn links(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).filter_map(|rest| {
         let target = rest.split(')').next()?;
@@ -79,7 +81,7 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Where a link in `document` leads, relative to the workspace.
+/// Returns the target of a link in `document` as a path relative to the workspace root.
 fn resolve(document: &str, target: &str) -> String {
     let mut parts: Vec<&str> = document.split('/').collect();
     parts.pop();

@@ -1,4 +1,5 @@
-//! `tests/features` enables every dependency feature that the workspace does, so that all dev builds share their output.
+//! Checks that `tests/features` enables the same dependency features as the whole workspace, so that all dev builds
+//! share their compiled dependencies.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -14,7 +15,7 @@ pub(super) fn check(root: &Path) -> anyhow::Result<Vec<Finding>> {
     Ok(compare(&workspace, &unified))
 }
 
-/// One line for each use of a package: `name version (path)|features|library`.
+/// Runs `cargo tree`, which prints one line per use of a package: `name version (path)|features|library|`.
 fn resolve(root: &Path, selection: &[&str]) -> anyhow::Result<String> {
     let output = crate::cargo(root)
         .args(["tree", "--locked", "--prefix=none"])
@@ -40,7 +41,8 @@ fn compare(workspace: &str, unified: &str) -> Vec<Finding> {
     missing.into_iter().map(finding).collect()
 }
 
-/// Package and features. A package without a library cannot be a dependency.
+/// Returns the package and features of each line. Packages without a library are left out, because they cannot be
+/// dependencies.
 fn libraries(tree: &str) -> BTreeSet<(&str, &str)> {
     let fields = tree.lines().map(|line| line.split('|').collect::<Vec<_>>());
     fields

@@ -4,7 +4,7 @@ use super::{Finding, Tree};
 
 const FRONTENDS: &[&str] = &["crates/http/src/api", "crates/http/src/adf"];
 
-/// Code that a frontend must not contain, and what it does.
+/// The patterns that a frontend must not contain, each with a description for the error message.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("Command::", "builds a state machine command"),
     ("ManagedReply", "unpacks a state machine reply"),
@@ -36,7 +36,7 @@ fn is_frontend(path: &str) -> bool {
     rests.any(|rest| rest == ".rs" || rest.starts_with('/'))
 }
 
-/// Whether `pattern` occurs other than as part of a longer identifier.
+/// Returns whether `pattern` occurs other than as part of a longer identifier.
 fn contains_whole(code: &str, pattern: &str) -> bool {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let joins = |left: &str, right: &str| left.ends_with(is_word) && right.starts_with(is_word);

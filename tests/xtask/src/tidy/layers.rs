@@ -1,8 +1,9 @@
-//! A crate depends only on crates of lower layers (docs/ARCHITECTURE.md), and some libraries have one home.
+//! Checks that a crate depends only on crates of lower layers (`docs/ARCHITECTURE.md`), and that certain libraries are
+//! used only in their designated places.
 
 use super::{Finding, SourceFile, Tree};
 
-/// The layer of each crate, by the name of its folder in `crates/`.
+/// The layer of each crate, by the name of its directory in `crates/`.
 const LAYERS: &[(&str, u8)] = &[
     ("types", 0),
     ("queue", 1),
@@ -22,10 +23,10 @@ const LAYERS: &[(&str, u8)] = &[
     ("trellis", 9),
 ];
 
-/// Crates that know no task, clock, chance or I/O.
+/// The crates that must not use tasks, clocks, randomness or I/O.
 const PURE_CRATES: &[&str] = &["types", "queue", "wire", "api"];
 
-/// Libraries that bring them.
+/// The libraries that a pure crate may use only in its tests.
 const IMPURE_LIBRARIES: &[&str] = &[
     "async-trait",
     "axum",
@@ -45,14 +46,14 @@ const IMPURE_LIBRARIES: &[&str] = &[
     "tracing",
 ];
 
-/// A library that only the code under these paths may name.
+/// A library that may be used only in files whose paths start with one of `paths`.
 struct Restriction {
     library: &'static str,
     paths: &'static [&'static str],
 }
 
 const RESTRICTIONS: &[Restriction] = &[
-    // `store` implements openraft's log storage; its suite for storages is run in store's tests.
+    // `store` implements openraft's log storage, and its tests run openraft's storage test suite.
     Restriction {
         library: "openraft",
         paths: &[
@@ -70,7 +71,7 @@ const RESTRICTIONS: &[Restriction] = &[
     },
     Restriction {
         library: "rustls",
-        // A client that knows TLS, for tests.
+        // The test kit has a TLS client.
         paths: &["crates/tls/", "tests/testkit/src/certificates.rs"],
     },
     Restriction {
@@ -87,7 +88,7 @@ const RESTRICTIONS: &[Restriction] = &[
             "crates/rpc/",
             "crates/consensus/",
             "crates/node/",
-            // etcd, which it is compared with, speaks gRPC.
+            // The benchmark compares Trellis with etcd, whose API is gRPC.
             "tests/bench/src/drive/etcd.rs",
         ],
     },
@@ -123,7 +124,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// True for `library::…`, `use library;` and the like, not for a longer word or a word in prose.
+/// Returns whether `code` contains a path that starts with `library::`, or is `use library;`.
 fn uses_library(code: &str, library: &str) -> bool {
     let path = format!("{library}::");
     let starts_word = |at: usize| {
@@ -141,7 +142,8 @@ fn check_manifest(manifest: &SourceFile, findings: &mut Vec<Finding>) {
             return findings.push(error(format!("not TOML: {}", parse_error.message())));
         }
     };
-    // A fuzz target is a workspace of its own: it is built by another compiler, with other flags.
+    // Skip workspace manifests. A fuzz target is its own workspace, because it is built with another toolchain and
+    // flags.
     if !table.contains_key("package") || table.contains_key("workspace") {
         return;
     }
@@ -157,7 +159,7 @@ fn check_manifest(manifest: &SourceFile, findings: &mut Vec<Finding>) {
     }
 
     let dir = manifest.path.trim_end_matches("/Cargo.toml");
-    // What tests and measures may depend on any layer.
+    // Packages outside `crates/`, such as tests and benchmarks, may depend on any layer.
     let Some(crate_name) = dir.strip_prefix("crates/") else {
         return;
     };

@@ -1,7 +1,7 @@
-//! `cargo xtask tidy`: the conventions, as far as a program can check them.
+//! `cargo xtask tidy`: checks the project's conventions.
 //!
-//! Each rule is a function from the [`Tree`] to findings and lives in a file of its own. A rule that no longer fits is
-//! changed here, in the open; there is no list of exceptions elsewhere.
+//! Each rule has its own module, whose `check` function returns [`Finding`]s. There is no separate list of exceptions:
+//! to allow something, change the rule.
 
 mod citations;
 mod cycles;
@@ -22,15 +22,15 @@ use std::path::Path;
 
 pub(crate) use tree::{SourceFile, Tree};
 
-/// Something that a rule objects to.
+/// A violation of a convention.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Finding {
-    /// Relative to the workspace.
+    /// The file's path, relative to the workspace root.
     path: String,
-    /// Counted from 1; 0 if it concerns the whole file.
+    /// The line number, starting at 1, or 0 if the finding concerns the whole file.
     line: usize,
     text: String,
-    /// A warning is shown and fails nothing.
+    /// A warning is printed but does not fail the check.
     warning: bool,
 }
 
@@ -62,7 +62,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Checks every rule and prints what it finds. True if nothing but warnings was found.
+/// Checks all rules and prints the findings. Returns true if there are no errors.
 pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
     let tree = Tree::read(root)?;
     let rules: [fn(&Tree) -> Vec<Finding>; 10] = [

@@ -1,4 +1,4 @@
-//! Names that say nothing are not names.
+//! Rejects vague names, such as `util` or `SessionManager`, for files, directories, modules and types.
 
 use super::{Finding, Tree};
 
@@ -42,7 +42,7 @@ fn is_camel(name: &str) -> bool {
     name.starts_with(|c: char| c.is_uppercase())
 }
 
-/// The name that a line declares as a type, trait or module.
+/// Returns the name of the type, trait or module that a line declares.
 fn declared_name(code: &str) -> Option<&str> {
     let mut words = code
         .split_whitespace()

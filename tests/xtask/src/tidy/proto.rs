@@ -1,4 +1,5 @@
-//! What is on disk or between nodes is protobuf, and a field's number is a promise.
+//! Checks the protobuf files: field numbers must be unique within a message, and the package name must start with
+//! `trellis`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use super::{Finding, Tree};
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in tree.with_suffix(".proto") {
-        // Numbers seen, by nesting: a oneof shares its message's numbers, a nested message has its own.
+        // The stack of open blocks. A oneof shares the numbers of its message, while a nested message has its own.
         let mut scopes: Vec<Scope> = Vec::new();
         for (number, line) in file.code_lines() {
             let code = line.trim();
@@ -40,7 +41,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 #[derive(Default)]
 struct Scope {
     is_oneof: bool,
-    /// Field number → the line where it was given.
+    /// The line on which each field number was seen.
     first_lines: BTreeMap<u32, usize>,
 }
 
@@ -53,7 +54,7 @@ impl Scope {
     }
 }
 
-/// The number of a statement such as `bytes body = 4;`.
+/// Returns the field number in a statement such as `bytes body = 4;`.
 fn field_number(statement: &str) -> Option<u32> {
     let statement = statement.trim().trim_end_matches(';');
     if ["syntax", "option", "package", "reserved", "import"]

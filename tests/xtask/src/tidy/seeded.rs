@@ -1,8 +1,9 @@
-//! Bugs on purpose (`crates/types/src/seeded.rs`) are in no build that did not ask for them by name.
+//! Keeps the seeded bugs out of normal builds: no manifest may enable their feature, and only one source file may test
+//! it.
 
 use super::{Finding, Tree};
 
-/// Where the feature is defined, and the one file that it changes.
+/// The manifest that defines the feature, and the only source file that may test it.
 const MANIFEST: &str = "crates/types/Cargo.toml";
 const SOURCE: &str = "crates/types/src/seeded.rs";
 

@@ -1,4 +1,4 @@
-//! A file that can't be read in one sitting wants splitting.
+//! Limits the length of Rust files, with a warning above 500 lines and an error above 1,000.
 
 use super::{Finding, Tree};
 

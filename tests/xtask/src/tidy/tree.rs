@@ -1,26 +1,25 @@
-//! The files of the project, read once for all rules.
+//! Reads the project's files once for all rules.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, bail};
 
-/// Every file that git knows or would know. Pictures and the like have no text.
+/// The tracked files and the untracked files that Git does not ignore. A file that is not valid UTF-8 has empty text.
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     pub(crate) files: Vec<SourceFile>,
 }
 
-/// One file.
 #[derive(Debug)]
 pub(crate) struct SourceFile {
-    /// Relative to the workspace, with `/`.
+    /// The path relative to the workspace root, with `/` as the separator.
     pub(crate) path: String,
     pub(crate) text: String,
 }
 
 impl Tree {
-    /// Asks git for the files (those not yet added too) and reads them.
+    /// Lists the files with `git ls-files` and reads them.
     pub(crate) fn read(root: &Path) -> anyhow::Result<Self> {
         let mut git = Command::new("git");
         if !root.join(".git").exists() {
@@ -53,7 +52,7 @@ impl Tree {
         }
         let mut files = Vec::new();
         for path in String::from_utf8_lossy(&listed.stdout).split_terminator('\0') {
-            // A file that was deleted but is still in the index is nobody's concern here.
+            // Skip a file that cannot be read, such as one that was deleted but is still in the index.
             let Ok(bytes) = std::fs::read(root.join(path)) else {
                 continue;
             };
@@ -65,7 +64,7 @@ impl Tree {
         Ok(Self { files })
     }
 
-    /// The files whose names end so, `.rs` for instance.
+    /// Returns the files whose paths end with `suffix`, such as `.rs`.
     pub(crate) fn with_suffix<'a>(
         &'a self,
         suffix: &'a str,
@@ -92,7 +91,7 @@ impl Tree {
 }
 
 impl SourceFile {
-    /// The lines with their numbers, counted from 1.
+    /// Returns the lines with their numbers, starting at 1.
     pub(crate) fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text
             .lines()
@@ -100,8 +99,8 @@ impl SourceFile {
             .map(|(index, line)| (index + 1, line))
     }
 
-    /// Like [`lines`](Self::lines), each cut where a `//` comment starts. A `//` inside a string cuts too, which makes
-    /// a rule miss something there and never accuse wrongly.
+    /// Like [`lines`](Self::lines), but without `//` comments. A `//` inside a string also cuts the line, so a rule can
+    /// miss something after it.
     pub(crate) fn code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         self.lines()
             .map(|(number, line)| (number, line.split("//").next().unwrap_or_default()))

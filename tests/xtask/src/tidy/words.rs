@@ -1,8 +1,9 @@
-//! Words that never belong in a commit.
+//! Rejects text that should not be committed, such as debugging macros, conflict markers and machine-specific paths. It
+//! also checks that the root file of each crate in `crates/` starts with a module comment.
 
 use super::{Finding, Tree};
 
-/// In Rust code: left-overs, and tests that do not run.
+/// The patterns that are banned in Rust code outside comments, each with the reason.
 const BANNED_IN_RUST: &[(&str, &str)] = &[
     ("todo!", "unfinished"),
     ("unimplemented!", "unfinished"),
@@ -13,7 +14,7 @@ const BANNED_IN_RUST: &[(&str, &str)] = &[
     ),
 ];
 
-/// In any text: left-overs, and paths of one machine.
+/// The patterns that are banned in files of any type, each with the reason.
 const BANNED_EVERYWHERE: &[(&str, &str)] = &[
     ("/root/", "a path of one machine"),
     ("/work/", "a path of one machine"),
@@ -24,7 +25,7 @@ const BANNED_EVERYWHERE: &[(&str, &str)] = &[
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in &tree.files {
-        // The rules name what they forbid; the lock file is cargo's.
+        // Skip the rules themselves, which contain the banned patterns, and generated lock files.
         if file.path.starts_with("tests/xtask/src/tidy/") || file.path.ends_with(".lock") {
             continue;
         }

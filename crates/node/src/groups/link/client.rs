@@ -1,5 +1,10 @@
-//! Opens sessions on nodes of other groups. All clients of this node share one stream to each such node, and
-//! concurrent messages are batched.
+//! Opens group sessions on nodes of other groups. All clients of this node share one *link*, a gRPC stream, to each
+//! such node, and concurrent messages are batched.
+//!
+//! New sessions in a group use the same node until its link is lost or it drains. When a link is lost, each of its
+//! sessions receives a final event, and the routers decide whether to retry.
+//!
+//! Lock order: the pool, then the sessions of a link.
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -37,7 +42,8 @@ pub(crate) struct LinkPool(Mutex<LinkPoolState>);
 struct LinkPoolState {
     /// The open links, by node address.
     links: HashMap<String, Arc<Link>>,
-    /// Incremented when a node of the group is lost, so that the next session uses another node.
+    /// For each group, an offset into its addresses. It is incremented when a node is lost or drains, so that the next
+    /// session uses another one.
     rotations: HashMap<GroupId, usize>,
 }
 
@@ -50,7 +56,7 @@ struct Link {
 #[derive(Default)]
 struct SessionCallbacks {
     last_id: u64,
-    /// The event callback of each session.
+    /// The event callback of each session, by its ID on this link.
     by_id: HashMap<u64, EventCallback>,
 }
 
@@ -59,7 +65,7 @@ struct SessionCallbacks {
 pub(crate) struct RemoteSession {
     link: Arc<Link>,
     id: u64,
-    /// The client's connection broke.
+    /// Whether the client's connection broke. Dropping the handle reports this to the other node.
     disconnected: bool,
     /// The client's address, until it is sent with the first request.
     address: String,
@@ -106,8 +112,8 @@ impl Drop for RemoteSession {
     }
 }
 
-/// Opens a session on a node of a group. Requests are buffered until the node accepts the stream. If it never
-/// does, none of them is executed.
+/// Opens a session on a node of `group`. Requests are buffered until the node accepts the stream. If it never does,
+/// none of them is executed.
 pub(crate) fn open(
     data_plane: &DataPlane,
     group: Option<&GroupEntry>,
@@ -187,7 +193,8 @@ impl Link {
         is_idle
     }
 
-    /// Delivers events to their sessions. Returns whether the remote node is draining.
+    /// Delivers events to their sessions. Returns whether the remote node closed one with `Drained`, which means that
+    /// new sessions should use another node.
     fn dispatch(&self, batch: pb::LinkEventBatch) -> bool {
         let mut sessions = self.sessions.lock();
         let Some(sessions) = &mut *sessions else {

@@ -1,5 +1,5 @@
-//! Converts the messages of legs to and from protobuf. Decoding returns `None` for a message from a newer
-//! version.
+//! Converts the messages of group sessions to and from protobuf. A beanstalkd command is embedded in its usual text
+//! form. Decoding returns `None` for a message that this version does not understand.
 
 use bytes::{Bytes, BytesMut};
 use trellis_queue::{JobView, ServerView, TubeView};
@@ -13,7 +13,7 @@ use crate::{
     groups::{GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
 };
 
-/// The answers that carry no data. Their indices are part of the wire format and must not change.
+/// The replies that carry no data. Their indexes are part of the wire format and must not change.
 const PLAIN_REPLIES: [fn() -> SessionReply; 14] = [
     || SessionReply::InternalError,
     || SessionReply::DeadlineSoon,
@@ -42,6 +42,7 @@ const SERVER_STATS: u32 = 108;
 
 const JOB_STATES: [&str; 4] = ["ready", "delayed", "reserved", "buried"];
 
+/// The indexes are part of the wire format and must not change.
 const CLOSE_REASONS: [CloseReason; 5] = [
     CloseReason::OutcomeUnknown,
     CloseReason::Quit,
@@ -151,7 +152,7 @@ fn decode_session_request(encoded: group_request::SessionRequest) -> Option<Sess
     })))
 }
 
-/// Blocks if a body has to be read from disk.
+/// Encodes an event. This blocks if a body has to be read from disk.
 pub(super) fn encode_group_event(event: GroupEvent) -> pb::GroupEvent {
     use group_event::Kind as Wire;
     let event = match event {
@@ -273,7 +274,8 @@ fn encode_reply(reply: SessionReply) -> pb::SessionReply {
     }
 }
 
-/// An unknown answer becomes an internal error, because it still occupies a position in the sequence.
+/// Decodes a reply. An unknown one becomes an internal error, because dropping it would match later replies to the
+/// wrong requests.
 fn decode_reply(reply: pb::SessionReply) -> SessionReply {
     let job = JobId(reply.number);
     let body = PinnedBody::from_bytes(reply.body);

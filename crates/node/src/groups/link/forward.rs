@@ -1,5 +1,5 @@
-//! Forwards HTTP API requests and worker connections to the group that owns the resource. The receiving node
-//! handles them itself: nothing is forwarded twice.
+//! Forwards HTTP API requests and worker connections to the group that owns the resource. The receiving node handles
+//! them itself, so nothing is forwarded twice. See ADR 0014.
 
 use std::{
     collections::HashMap,
@@ -51,13 +51,16 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// How long a node may take to accept a forwarded worker.
 const WORKER_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The number of frames buffered from a worker. It exceeds the number of batches that a worker can hold.
+/// The number of frames that are buffered from a worker. It exceeds the number of batches that a worker can have
+/// reserved.
 const FROM_WORKER_FRAMES: usize = 256;
 
-/// The bytes of a worker's frames that may wait for its session: several times the results of all its batches.
+/// The maximum size of a worker's frames that wait for its session. This is several times the size of the results of
+/// all its batches.
 const FROM_WORKER_BYTES: usize = 4 * 1024 * 1024;
 
-/// The number of frames buffered for a worker. A frame can have megabytes, which no budget covers.
+/// The number of frames that are buffered for a worker. It is low because a frame can be megabytes in size and no
+/// memory budget covers it.
 const TO_WORKER_FRAMES: usize = 1;
 
 /// Handles the HTTP API traffic that nodes of other groups forward to this node.
@@ -98,7 +101,7 @@ pub enum ForwardError {
 #[derive(Default)]
 pub(crate) struct Forwarding {
     api: OnceLock<Arc<dyn PeerApi>>,
-    /// Connections to nodes of other groups, by address. They are separate from those that carry legs.
+    /// Connections to nodes of other groups, by address. They are separate from those that carry group sessions.
     channels: Mutex<HashMap<String, PeerChannel>>,
     /// Incremented when a node does not respond, so that the next request starts with another node.
     rotation: AtomicUsize,
@@ -111,7 +114,7 @@ pub struct ForwardedResponse {
 }
 
 impl ClusterHandle {
-    /// Returns this node's group and the routing table, or `None` while there is only one group.
+    /// Returns this node's group and the routing table, or `None` if the cluster is not sharded.
     pub fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
         self.0.data_plane.get()?.routing()
     }
@@ -122,11 +125,8 @@ impl ClusterHandle {
         let _ = self.0.forwarding.api.set(api);
     }
 
-    /// Forwards an HTTP API request to a node of another group.
-    ///
-    /// # Errors
-    ///
-    /// [`ForwardError`]
+    /// Forwards an HTTP API request to another group. It tries the group's nodes in turn, but does not repeat a write
+    /// that may have been executed.
     pub async fn forward(
         &self,
         to: GroupId,
@@ -154,11 +154,7 @@ impl ClusterHandle {
         Err(last_error)
     }
 
-    /// Opens a worker stream to a node of another group. A failed attempt has no effect.
-    ///
-    /// # Errors
-    ///
-    /// [`ForwardError`]
+    /// Opens a worker stream to another group, trying its nodes in turn. A failed attempt has no effect.
     pub async fn forward_worker(
         &self,
         group: GroupId,
@@ -201,7 +197,7 @@ impl ClusterHandle {
     }
 }
 
-/// Returns a group's addresses in the order in which to try them. Each node starts at a different one, which
+/// Returns a group's addresses in the order in which to try them. The first one depends on this node's ID, which
 /// spreads the load.
 pub(super) fn rotated_addresses(
     node_id: NodeId,
@@ -310,8 +306,7 @@ impl ForwardedResponse {
     }
 }
 
-/// Handles a request forwarded by a node of another group. Processing is cancelled if that node drops the
-/// call.
+/// Handles a request forwarded by a node of another group. Processing is canceled if that node drops the call.
 pub(super) async fn serve_request(
     context: &ClusterContext,
     request: ForwardedRequest,
@@ -329,8 +324,8 @@ pub(super) async fn serve_request(
     Ok(stream::iter(chunks.map(Ok)).boxed())
 }
 
-/// Returns the API for forwarded requests. A node without a quorum refuses immediately, because it cannot
-/// learn what the rest of its group commits.
+/// Returns the API for forwarded requests. A node that is not serving clients refuses at once, so that the sender tries
+/// another one.
 fn api(context: &ClusterContext) -> Result<&Arc<dyn PeerApi>, Status> {
     let data_plane = context.data_plane.get();
     let is_open = data_plane.is_some_and(|data_plane| data_plane.incarnation().is_some());
@@ -359,8 +354,8 @@ pub(super) async fn serve_worker(
     Ok(ReceiverStream::new(to_worker).map(Ok).boxed())
 }
 
-/// Reads a worker's frames as they arrive, because unread ones would use up the window of the shared connection. The
-/// stream ends if too many wait.
+/// Reads a worker's frames as they arrive, because unread ones would use up the HTTP/2 window of the shared connection.
+/// The stream ends if more than [`FROM_WORKER_BYTES`] are waiting.
 fn read_ahead(mut frames: Streaming<WorkerUpstream>) -> BoxStream<'static, WorkerUpstream> {
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {
@@ -373,7 +368,7 @@ fn read_ahead(mut frames: Streaming<WorkerUpstream>) -> BoxStream<'static, Worke
             let Ok(permit) = Arc::clone(&budget).try_acquire_many_owned(bytes as u32) else {
                 return;
             };
-            // If the session has ended, so does the loop.
+            // If the session has ended, the loop exits in its next iteration.
             let _ = sender.send((frame, permit));
         }
     });
@@ -382,6 +377,7 @@ fn read_ahead(mut frames: Streaming<WorkerUpstream>) -> BoxStream<'static, Worke
         .boxed()
 }
 
+/// Splits a response into gRPC messages. The first carries the metadata and the total length of the body.
 fn chunks(mut response: ForwardedChunk) -> impl Iterator<Item = ForwardedChunk> {
     response.body_bytes = response.body.len() as u64;
     let mut rest = response

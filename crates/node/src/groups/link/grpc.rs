@@ -21,8 +21,8 @@ use crate::{
 pub(crate) struct LinkService(pub(crate) Arc<ClusterContext>);
 
 impl LinkService {
-    /// Accepts callers from known groups only. With `may_be_new`, a cluster without a routing table accepts
-    /// any caller, so that it can be added as a group if it has no jobs.
+    /// Accepts callers from this cluster and from the groups in the routing table. With `may_be_new`, a cluster without
+    /// a routing table accepts any caller, so that it can be added as a group.
     fn check_caller(&self, metadata: &MetadataMap, may_be_new: bool) -> Result<(), Status> {
         let theirs = sender_cluster(metadata);
         let is_known = theirs.is_some_and(|theirs| {

@@ -1,7 +1,8 @@
 //! Communication between nodes of different groups.
 //!
-//! `client` and `server` multiplex legs over one stream, in the format of `codec`. Every leg ends in a `session`,
-//! including the leg to the home group. `forward` carries HTTP API traffic, and `grpc` receives all incoming calls.
+//! A *link* is one gRPC stream that multiplexes the group sessions of many clients. `client` and `server` are its two
+//! ends, and `codec` is its format. `session` implements a group session, both behind a link and in the home group.
+//! `forward` carries HTTP API traffic, and `grpc` receives all incoming calls.
 
 pub(super) mod client;
 mod codec;

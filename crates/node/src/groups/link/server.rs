@@ -1,4 +1,7 @@
-//! Serves the sessions that a node of another group multiplexes over one stream. `client` is the other end.
+//! The server end of a link. It hosts the group sessions that a node of another group multiplexes over one stream.
+//!
+//! A session opens with its first message. If the stream breaks, the other node's clients may still be working on their
+//! jobs, so their reservations are orphaned or kept for a grace period.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -26,17 +29,18 @@ use crate::{
     session::{Phase, SessionTable},
 };
 
-/// How long reservations outlive a broken stream. The other node closes its clients' connections within four
-/// seconds of losing contact, and their jobs must not go to other clients before that.
+/// How long sessions outlive a broken stream if their reservations cannot be orphaned for at least as long. The other
+/// node needs up to four seconds from the loss of contact to disconnect its clients, and their jobs must not be
+/// reassigned before that (ADR 0013).
 const GRACE_MS: u64 = 3_000;
 
-/// An event and the id of its session.
+/// The ID of a session on this link, and one of its events.
 type SessionEvent = (u64, GroupEvent);
 
 struct ServedSessions {
     data_plane: DataPlane,
     events: mpsc::UnboundedSender<SessionEvent>,
-    /// `None` marks a session that has ended. The other node has been notified or soon will be.
+    /// `None` marks a session that was refused or has ended. The other node has been notified, or soon will be.
     by_id: HashMap<u64, Option<GroupSession>>,
 }
 
@@ -67,7 +71,8 @@ pub(crate) fn serve(
                 Ok(None) => return,
                 Err(_) => {
                     sessions.data_plane.report_incident();
-                    // Orphaned reservations last long enough, and their workers can take them over at once.
+                    // If the reservations will be orphaned for long enough, end the sessions now. Their workers can
+                    // then take them over at once through another node (ADR 0021).
                     let table = |table: &mut SessionTable| {
                         table.orphans_reservations() && table.orphan_ms >= GRACE_MS
                     };
@@ -92,6 +97,7 @@ pub(crate) fn serve(
 
 impl ServedSessions {
     fn handle(&mut self, message: pb::LinkRequest) {
+        // A message without a request closes the session.
         let Some(request) = message.request else {
             if let Some(Some(group_session)) = self.by_id.remove(&message.session)
                 && message.disconnected
@@ -129,8 +135,8 @@ impl ServedSessions {
     }
 }
 
-/// Returns the callback that queues a session's events. Send errors are ignored, because the inbound stream
-/// also reports that the peer is gone.
+/// Returns the callback that queues a session's events, splitting long lists of replies. Send errors are ignored,
+/// because the inbound stream also reports that the peer is gone.
 fn event_callback(events: &mpsc::UnboundedSender<SessionEvent>, session: u64) -> EventCallback {
     let events = events.clone();
     Arc::new(move |event| match event {

@@ -1,4 +1,8 @@
-//! The serving end of a leg: a session on this node, for a client connected either here or to another group.
+//! A group session: the session that represents a routed client in one group. It runs on the client's own node for the
+//! home group, and behind a link for any other.
+//!
+//! It wraps an ordinary [`Session`] and adds polls, with which a router finds out whether the group has a job without
+//! reserving it.
 
 use std::{
     net::IpAddr,
@@ -16,22 +20,20 @@ use crate::{
     session::{Phase, SessionKind},
 };
 
-/// Receives the events of a leg, in order. It must not block.
+/// Receives the events of a group session, in order. It must not block.
 pub(crate) type EventCallback = Arc<dyn Fn(GroupEvent) + Send + Sync>;
 
 pub(crate) struct GroupSession {
     session: Session,
     data_plane: DataPlane,
     on_event: EventCallback,
+    /// The task of the latest poll. A new poll replaces it.
     poll: Option<AbortHandle>,
 }
 
 impl GroupSession {
-    /// Opens a session. `client` is the client's connection if it is on this node.
-    ///
-    /// # Errors
-    ///
-    /// [`Refused`] if the node is not serving clients or has reached its session limit.
+    /// Opens a session. `client` is the reply queue of the client's connection, if that is on this node. Fails if the
+    /// node is not serving clients or has reached its session limit.
     pub(crate) fn open(
         data_plane: &DataPlane,
         client: Option<Arc<ReplyQueue>>,
@@ -144,8 +146,8 @@ async fn poll(
         return data_plane.with_machine(|machine| availability(machine, session, &tubes, now));
     }
     if tubes.is_empty() {
-        // This only checks that the session is still valid. A local read is enough, because this node has
-        // applied every reservation that it has reported.
+        // This poll only checks the session's reservations. A local read is enough, because this node has applied every
+        // reservation that it has reported.
         let now = data_plane.cluster_time().unwrap_or_default();
         return data_plane.with_machine(|machine| availability(machine, session, &tubes, now));
     }
@@ -173,6 +175,7 @@ fn availability(
     }
 }
 
+/// Converts the replies and the close of a session into events for its router.
 struct GroupSessionSink {
     context: Weak<NodeContext>,
     client: Option<Arc<ReplyQueue>>,

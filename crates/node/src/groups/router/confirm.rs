@@ -1,8 +1,9 @@
 //! Prevents a stale reservation from reaching the client.
 //!
-//! If this node stalls, a job from another group can sit in its buffers. The other group gives the job to
-//! another client after a few seconds without contact. A job that was requested long ago is therefore only
-//! delivered once its group confirms that the client still holds it.
+//! If this node stalls, a reply with a job from another group can sit in its buffers. After a few seconds without
+//! contact, that group ends the session and may give the job to another client. If the reserve was sent more than
+//! [`TRUSTED_AGE_MAX`] ago, the router therefore delivers the job only after the group confirms that the session still
+//! has a reservation. Otherwise it repeats the reserve.
 
 use std::time::{Duration, Instant};
 
@@ -17,11 +18,11 @@ use crate::{
     groups::{GroupRequest, JobAvailability},
 };
 
-/// How long after the request a reservation in another group is certain to last, even if the connection
-/// fails. It must be shorter than the grace period in `link::server`.
+/// How long after the request a reservation in another group is certain to outlast a broken link. It must be shorter
+/// than the grace period in `link::server`.
 const TRUSTED_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// The delay before polling a group again that could not confirm a reservation.
+/// The delay before a group that could not confirm a reservation is polled again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A reserved job that has not been delivered to the client yet.
@@ -40,7 +41,7 @@ impl Confirmation {
 }
 
 impl Router {
-    /// Completes a call with this answer. A reservation that may be stale is confirmed first.
+    /// Completes the request at `index` with a reply from `group`. A reservation that may be stale is confirmed first.
     pub(super) fn complete(
         &mut self,
         index: usize,
@@ -125,7 +126,8 @@ impl Router {
         true
     }
 
-    /// Queues the call again, because the reservation ended before the client learned of it.
+    /// If a reservation in `group` awaits confirmation, queues its request again. The reservation ended before the
+    /// client learned of it.
     pub(super) fn retry_unconfirmed(&mut self, group: GroupId, retry_at: Instant) {
         if self
             .confirming()

@@ -1,4 +1,4 @@
-//! Applies the [rules of a drain](crate::shedding) to a router.
+//! Applies the [rules of a drain](crate::drain_policy) to a router.
 
 use std::{
     collections::BTreeSet,
@@ -17,7 +17,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Router {
-    /// Takes the next step of a drain. The first call ends the waiting reserves.
+    /// Takes the next step of a drain. The first call ends the blocked reserves.
     pub(crate) fn advance_drain(
         &mut self,
         drain: ClientDrain,
@@ -47,7 +47,8 @@ impl Router {
         }
     }
 
-    /// Asks the other groups whether the client's jobs there have timed out. Only a reserve would otherwise show it.
+    /// Polls the groups in which an idle client has jobs, to learn whether those reservations have expired. Otherwise
+    /// only a reserve would reveal that.
     fn poll_reservations(&mut self, now: Instant) {
         let is_idle = self.slots.len() == usize::from(self.refused_reserve().is_some());
         if !is_idle
@@ -91,7 +92,8 @@ impl Router {
         }
     }
 
-    /// The first call, if it is a reserve that has no job because the node drains. Its reply is withheld.
+    /// Returns the first request if it is a reserve that got no job because the node is draining. Its reply is
+    /// withheld.
     pub(super) fn refused_reserve(&self) -> Option<&SessionRequest> {
         let slot = self.slots.front()?;
         let is_refused = self.quiet_since.is_some()

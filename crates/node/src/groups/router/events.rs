@@ -1,4 +1,4 @@
-//! Handles a router's timers and the events from its legs.
+//! Handles a router's timers and the events from its group sessions.
 
 use std::{
     collections::VecDeque,
@@ -18,14 +18,14 @@ use crate::{
     request::RequestStats,
 };
 
-/// The delay before retrying a command that did not reach the owner of its tube.
+/// The delay before a command is retried because the routing table is changing or out of date.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The delay before retrying a group that was unreachable.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
 impl Router {
-    /// Handles an event from the leg to `group`.
+    /// Handles an event from the session in `group`.
     pub(crate) fn on_group_event(&mut self, group: GroupId, event: GroupEvent, now: Instant) {
         match event {
             GroupEvent::Replies(replies, version) => {
@@ -59,6 +59,7 @@ impl Router {
         }
     }
 
+    /// Converts a slot's number into its index, or returns `None` if the slot has left the pipeline.
     pub(super) fn slot_index(&self, number: u64) -> Option<usize> {
         let index = usize::try_from(number.checked_sub(self.first_number)?).ok()?;
         (index < self.slots.len()).then_some(index)
@@ -87,7 +88,7 @@ impl Router {
                     {
                         Some(now)
                     }
-                    // The tube may only appear empty because it has moved to another group.
+                    // The group has a newer routing table, so the tube may only appear empty because it has moved.
                     reply
                         if version > self.table.version
                             && reports_empty_tube(&slot.request, reply) =>
@@ -167,7 +168,7 @@ impl Router {
                     }));
                 }
             }
-            // It may have taken over the reservation.
+            // A `touch` may have taken over an orphaned reservation (ADR 0021).
             (Request::Touch(job), SessionReply::Touched) => {
                 self.reserved_jobs.insert(*job);
             }
@@ -192,7 +193,9 @@ impl Router {
         self.reserved_jobs.retain(|job| job.group() != group);
     }
 
-    /// Handles the end of a leg: retries its calls if that is safe, and otherwise closes the connection.
+    /// Handles the end of a group session. If it was in another group, its requests are retried unless the client had a
+    /// reservation there or the outcome of a write is unknown. In those cases, and for the home group, the connection
+    /// closes.
     pub(super) fn on_session_end(&mut self, group: GroupId, end: GroupSessionEnd, now: Instant) {
         let Some(outstanding) = self.sessions.remove(&group) else {
             return;
@@ -283,7 +286,7 @@ impl Router {
         }
     }
 
-    /// Completes a combined answer if all parts have arrived or its deadline has passed.
+    /// Completes a combined reply if all parts have arrived or its deadline has passed.
     pub(super) fn try_finish_gather(&mut self, index: usize, now: Instant) {
         let home = self.home;
         if let RouteState::Gathering(gathering) = &mut self.slots[index].state

@@ -1,4 +1,4 @@
-//! Combines the answers of all groups to `stats` and `list-tubes`.
+//! Combines the replies of all groups to `stats` and `list-tubes`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use crate::{ServerStats, SessionReply, SessionRequest};
 /// `stats` omits a group that takes longer than this, and reports the omission.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The partial answers collected so far.
+/// The replies to a request that was sent to all groups, as collected so far.
 pub(super) struct PartialReplies {
     parts: BTreeMap<GroupId, SessionReply>,
     pending: BTreeSet<GroupId>,
@@ -53,13 +53,13 @@ impl PartialReplies {
         }
     }
 
-    /// Records that this group will not answer.
+    /// Records that this group will not reply.
     pub(super) fn mark_missing(&mut self, group: GroupId) {
         self.pending.remove(&group);
         self.missing.insert(group);
     }
 
-    /// Returns the combined answer once all groups have responded or the deadline has passed.
+    /// Returns the combined reply once all groups have responded or the deadline has passed.
     pub(super) fn combine(&mut self, home: GroupId, now: Instant) -> Option<SessionReply> {
         if !self.pending.is_empty() && now < self.deadline {
             return None;
@@ -93,7 +93,7 @@ impl PartialReplies {
     }
 }
 
-/// Merges the values that can be aggregated. The others describe the responding node.
+/// Adds the values of another group that can be aggregated. The remaining values describe the client's own node.
 fn merge_stats(stats: &mut ServerStats, other: &ServerStats) {
     let (view, other_view) = (&mut stats.view, &other.view);
     view.urgent += other_view.urgent;

@@ -1,4 +1,8 @@
-//! Opens a router's legs and keeps them informed of the tubes that the client uses and watches.
+//! Opens a router's group sessions and maintains their tube references.
+//!
+//! A tube exists only while it has jobs or references, so the group that owns a used or watched tube must hold a
+//! reference for this client. The router registers these references whenever it opens a session, and moves them when
+//! the routing table changes.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -14,10 +18,10 @@ use super::{ExpectedReply, RouteState, Router, RouterAction, plan::is_reserve};
 use crate::{SessionReply, SessionRequest, TubeRefChange, groups::GroupRequest};
 
 impl Router {
-    /// Applies a new routing table, moving tube references and waiting reserves to the new owners.
+    /// Applies a new routing table, moving tube references and blocked reserves to the new owners.
     pub(crate) fn update_table(&mut self, table: Arc<RoutingTable>, now: Instant) {
         let old = std::mem::replace(&mut self.table, table);
-        // A leg opened below receives all its references on opening and must not receive them twice.
+        // A session that is opened below receives all its references on opening, and must not receive them twice.
         let already_open: BTreeSet<GroupId> = self.sessions.keys().copied().collect();
         for (tube, is_watch) in self.tube_references() {
             let (old_owner, new_owner) = (old.owner(&tube), self.table.owner(&tube));
@@ -62,8 +66,8 @@ impl Router {
         watched.chain([(self.used.clone(), false)]).collect()
     }
 
-    /// Returns the groups involved in a reserve: the owners of the watched tubes, and those in which a
-    /// reservation of this client may be about to expire.
+    /// Returns the groups involved in a reserve: the owners of the watched tubes, and those in which the client has a
+    /// reservation, which may cause `DEADLINE_SOON`.
     pub(super) fn reserve_groups(&self) -> BTreeSet<GroupId> {
         let owners = self.watched.iter().map(|tube| self.table.owner(tube));
         owners
@@ -80,8 +84,7 @@ impl Router {
             .collect()
     }
 
-    /// Returns the group of a job. An id with an unknown group goes to the home group, which reports it as
-    /// not found.
+    /// Returns the group of a job. An ID with an unknown group goes to the home group, which reports it as not found.
     pub(super) fn group_of_job(&self, job: JobId) -> GroupId {
         let group = job.group();
         match self.table.group(group) {
@@ -109,13 +112,13 @@ impl Router {
         }
     }
 
-    /// Sends a control message, which has no position in the leg's sequence of answers.
+    /// Sends a control message. It has no position in the session's sequence of replies.
     pub(super) fn send_control(&mut self, group: GroupId, control: GroupRequest) {
         self.open(group);
         self.actions.push(RouterAction::Control(group, control));
     }
 
-    /// Opens a leg to this group unless there is one, and registers the client's tube references there.
+    /// Opens a session in `group` unless there is one, and registers the client's tube references there.
     pub(super) fn open(&mut self, group: GroupId) {
         if self.sessions.contains_key(&group) {
             return;
@@ -151,7 +154,7 @@ impl Router {
         }
     }
 
-    /// Drops the client's reference to a tube. The answer waits for the acknowledgement, so that any later
+    /// Drops the client's reference to a tube. `reply` is withheld until the group acknowledges this, so that a later
     /// read sees the change.
     pub(super) fn drop_reference(
         &mut self,
@@ -177,8 +180,8 @@ impl Router {
         RouteState::DroppingReference(reply)
     }
 
-    /// Completes a `use`, `watch` or `ignore` whose group has not responded in time. These commands only
-    /// change the state of the connection, so they need not wait. The group is updated when it recovers.
+    /// Completes a `use`, `watch` or `ignore` whose group has not responded in time. These commands change only the
+    /// state of the connection, so they need not fail. The group receives the references when it recovers.
     pub(super) fn expire_reference_wait(&mut self, now: Instant) {
         let Some(slot) = self.slots.front_mut() else {
             return;

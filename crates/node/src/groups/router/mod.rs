@@ -1,5 +1,20 @@
-//! The router of one client connection. It decides which group receives each command and in which order, and
-//! combines the answers. It is a state machine without I/O, tasks or a clock.
+//! The router of one client connection in a sharded cluster. It makes the client's sessions in several groups behave
+//! like one session on one server.
+//!
+//! The router keeps the connection's state (used tube, watch list and reserved jobs) and a pipeline with one [`Slot`]
+//! per request. [`Router::drive`] starts the queued requests in order. Each is answered locally, sent to the group that
+//! owns its tube or job, sent to all groups, or run as a reserve across several groups. A group session replies in
+//! request order, so a queue of [`ExpectedReply`] per group matches replies to slots.
+//!
+//! Invariants:
+//! - Replies reach the client in request order.
+//! - Consecutive commands for the same group are pipelined. A command for a different group waits for their replies,
+//!   because two logs have no common order.
+//! - A request that involves several groups, or changes the used tube or the watch list, starts only at the front of
+//!   the pipeline.
+//!
+//! The router does no I/O and reads no clock. Its caller passes in the time and runs the returned [`RouterAction`]s.
+//! See design 17.3 to 17.5.
 
 mod confirm;
 mod drain;
@@ -27,23 +42,24 @@ use crate::{
     request::RequestStats, spare_capacity::SpareCapacity as _,
 };
 
-/// How long a client waits for a group to register which of its tubes the client uses or watches.
+/// How long `use`, `watch` and `ignore` wait for the tube's group to update the tube reference. It is also the delay
+/// before a lost session with tube references is reopened.
 const REFERENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An effect for the router's caller to perform. Actions must be performed in order.
 #[derive(Debug)]
 pub(crate) enum RouterAction {
-    /// Open a leg to this group. Messages for the leg may follow before it is established.
+    /// Open a session in this group. Messages for it may follow before it is established.
     Open(GroupId),
-    /// Send a command to a leg.
+    /// Send a request to the session in this group.
     Submit(GroupId, SessionRequest),
-    /// Send a control message to a leg.
+    /// Send a control message, such as a poll, to the session in this group.
     Control(GroupId, GroupRequest),
     /// Count a command in the statistics.
     RecordStats(RequestStats),
-    /// Send an answer to the client.
+    /// Send a reply to the client.
     Reply(SessionReply),
-    /// Close the client's connection and all its legs.
+    /// Close the client's connection and all its group sessions.
     Close(CloseReason),
 }
 
@@ -54,33 +70,37 @@ pub(crate) struct Router {
     group_timeout: Duration,
     used: TubeName,
     pub(super) watched: Vec<TubeName>,
+    /// The requests that have not been answered to the client, oldest first.
     slots: VecDeque<Slot>,
-    /// The total size of the calls in `slots`.
+    /// The total size of the requests in `slots`.
     bytes: usize,
-    /// The sequence number of the first slot.
+    /// The number of the first slot. Slots are numbered consecutively, so a number stays valid while the indexes shift.
     first_number: u64,
-    /// The answers expected from each leg, in order.
+    /// The open group sessions, each with the replies that are expected from it, in order.
     sessions: BTreeMap<GroupId, VecDeque<ExpectedReply>>,
-    /// The number of commands sent but not yet answered. All of them went to `active_group`.
+    /// The number of single-group commands that have been sent and not answered. All of them went to `active_group`.
     in_flight: usize,
     active_group: GroupId,
-    /// The jobs that the client has reserved, according to the answers that it has received.
+    /// The jobs that the client has reserved, according to the replies so far. Some of the reservations may have
+    /// expired.
     reserved_jobs: BTreeSet<JobId>,
-    /// The groups that did not answer their latest poll, with the time of that poll. A reserve does not wait
-    /// for them if another group has a job.
+    /// The groups that failed to answer a poll, each with the time when it was marked or last polled. A reserve does
+    /// not wait for them if another group has a job.
     unresponsive: BTreeMap<GroupId, Instant>,
-    /// When to reconnect to each group that owns a tube that the client uses or watches.
+    /// When to reopen the session in each unreachable group that owns a tube that the client uses or watches.
     reopen_at: BTreeMap<GroupId, Instant>,
-    /// The node rejects puts.
+    /// The node is in drain mode (SIGUSR1) and rejects puts.
     pub(crate) draining: bool,
     /// The client has closed its sending side.
     has_hung_up: bool,
     /// All input from the client has been read.
     input_ended: bool,
+    /// Set after `quit`: the time at which the connection closes even if some group sessions have not ended.
     quit_deadline: Option<Instant>,
-    /// The node is shutting down. Commands in flight are answered, but no new ones start.
+    /// Set when the node closes the home session gracefully. No further request starts, and the connection closes once
+    /// no reply is pending.
     closing: Option<CloseReason>,
-    /// While the node drains: the time of the latest command or answer. No reserve is executed if this is set.
+    /// Set while the node drains: the time of the latest request or reply. Reserves are then not executed.
     quiet_since: Option<Instant>,
     /// While the node drains: the number and time of the latest poll for the client's reservations.
     reservations_poll: Option<(u64, Instant)>,
@@ -89,62 +109,64 @@ pub(crate) struct Router {
     actions: Vec<RouterAction>,
 }
 
-/// A call whose answer has not been sent to the client yet.
+/// A request whose reply has not been sent to the client yet.
 struct Slot {
     request: SessionRequest,
     state: RouteState,
-    /// When processing of the call first started.
+    /// When the request was first started. Retries do not reset this.
     started_at: Option<Instant>,
-    /// When the call was last sent to a group.
+    /// When the request was last sent to a group.
     sent_at: Option<Instant>,
-    /// The reserve was interrupted by a change of the routing table, and continues in another group.
+    /// A change of the routing table interrupted this reserve. Its `TIMED_OUT` means that it must be routed again.
     rerouted: bool,
 }
 
 enum RouteState {
-    /// The call waits for its turn, and at least until the given time.
+    /// The request waits for its turn and, if a time is given, until then.
     Queued(Option<Instant>),
     Sent(GroupId),
     Gathering(PartialReplies),
     Reserving(MultiGroupReserve),
     /// A reserved job is withheld until its group confirms that the reservation is still valid.
     Confirming(Confirmation),
-    /// The answer is withheld until the tube's group has dropped the client's reference to the tube.
+    /// The reply is withheld until the tube's group has dropped the client's reference to the tube.
     DroppingReference(SessionReply),
     Done(SessionReply),
 }
 
-/// What an expected answer from a leg is for. The numbers identify slots.
+/// The purpose of a reply that is expected from a group session. The numbers identify slots.
 #[derive(Clone, Copy, Debug)]
 enum ExpectedReply {
-    /// It answers the slot's call.
+    /// The reply to the slot's request.
     Reply(u64),
-    /// It acknowledges the tube reference of a `use` or `watch`.
+    /// The acknowledgement of the tube reference that a `use` or `watch` adds.
     AddReference(u64),
-    /// It acknowledges that a tube reference was dropped.
+    /// The acknowledgement that a tube reference was dropped.
     DropReference(u64),
-    /// It is the result of a multi-group reserve's attempt to take a job.
+    /// The result of a multi-group reserve's attempt to reserve a job in this group.
     Reserve,
-    /// It is one group's part of a combined answer.
+    /// One group's part of a combined reply.
     Part(u64),
-    /// It is discarded.
+    /// A reply that nothing waits for.
     Discard,
 }
 
-/// How a call is executed.
+/// How the router executes a request.
 enum Plan {
+    /// Reply without contacting any group.
     Reply(SessionReply),
+    /// Send the request to one group.
     Send(GroupId, SessionRequest),
     AddReference(TubeRefChange),
     Ignore(TubeName),
+    /// Send the request to all groups and combine their replies.
     Gather,
     MultiGroupReserve,
     Quit,
 }
 
 impl Slot {
-    /// Returns the time until which a `use`, `watch` or `ignore` waits for the tube's group to acknowledge
-    /// it.
+    /// Returns the time until which a `use`, `watch` or `ignore` waits for the tube's group to acknowledge it.
     fn reference_deadline(&self) -> Option<Instant> {
         let changes_reference = matches!(
             &self.request,
@@ -202,9 +224,9 @@ impl Router {
         )
     }
 
-    /// Whether the client has been given a job of another group and still holds it.
+    /// Whether the client has reserved a job outside its home group.
     pub(crate) fn has_remote_jobs(&self) -> bool {
-        // Job ids sort by group, so checking both ends is enough.
+        // Job IDs sort by group, so checking both ends is enough.
         let ends = [self.reserved_jobs.first(), self.reserved_jobs.last()];
         ends.into_iter()
             .flatten()
@@ -234,7 +256,7 @@ impl Router {
         }));
     }
 
-    /// Handles the client closing its sending side. Reserves no longer wait after that.
+    /// Handles the client closing its sending side. Reserves no longer block after that.
     pub(crate) fn on_hang_up(&mut self) {
         if !std::mem::replace(&mut self.has_hung_up, true) {
             let sessions = self.sessions.keys();
@@ -250,8 +272,8 @@ impl Router {
         self.input_ended = true;
     }
 
-    /// Whether a client that is being drained must first receive an answer. Reserves are excluded, because
-    /// the connection would close while the client works on the job.
+    /// Whether the first request is waiting for a reply that the client must receive before a graceful close. Reserves
+    /// are excluded, because the connection would close while the client works on the job.
     fn has_pending_reply(&self) -> bool {
         self.slots.front().is_some_and(|slot| match &slot.state {
             RouteState::Sent(group) => {
@@ -301,7 +323,7 @@ impl Router {
         }
     }
 
-    /// Emits the completed answers at the front of the pipeline and returns their number.
+    /// Emits the completed replies at the front of the pipeline, and returns their number.
     fn flush(&mut self, now: Instant) -> usize {
         let mut flushed = 0;
         while self.refused_reserve().is_none() && self.emit_first(now) {
@@ -313,7 +335,7 @@ impl Router {
         flushed
     }
 
-    /// Emits the answer to the first call if it has one, and returns whether it did.
+    /// Emits the reply to the first request if it is complete, and returns whether it did.
     fn emit_first(&mut self, now: Instant) -> bool {
         let first = self
             .slots

@@ -1,4 +1,4 @@
-//! Chooses the group for a client's next command and dispatches the command.
+//! Decides which group receives each request of a client, and starts the request.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::{RoutedRequest, SessionReply, SessionRequest, TubeRefChange};
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Router {
-    /// Starts the call at `index`. Returns false if the pipeline has to wait.
+    /// Starts the request at `index` if it is its turn. Returns false if the pipeline has to wait.
     pub(super) fn start_request(&mut self, index: usize, now: Instant) -> bool {
         let slot = &self.slots[index];
         if self.closing.is_some()
@@ -121,7 +121,7 @@ impl Router {
         true
     }
 
-    /// Whether an unfinished earlier call could affect the call at `index`.
+    /// Whether the request at `index` must wait for the first one, whose result could affect it.
     pub(super) fn is_blocked(&self, index: usize) -> bool {
         let first = self.slots.front().filter(|_| index > 0);
         first.is_some_and(|slot| match &slot.state {
@@ -214,7 +214,7 @@ impl Router {
         }
     }
 
-    /// Adds the used and watched tubes to a call, as a leg requires.
+    /// Attaches the used tube and `watched` to a command, because a group session does not keep them.
     pub(super) fn with_tubes(
         &self,
         request: &SessionRequest,
@@ -231,7 +231,7 @@ impl Router {
     }
 }
 
-/// Returns the slot's call, with the timeout of a reserve reduced by the time already spent.
+/// Returns the slot's request, with the timeout of a reserve reduced by the time already spent.
 fn with_remaining_timeout(slot: &Slot, now: Instant) -> SessionRequest {
     match (&slot.request, slot.started_at) {
         (SessionRequest::Beanstalk(Request::ReserveWithTimeout(timeout)), Some(started_at)) => {
@@ -244,7 +244,7 @@ fn with_remaining_timeout(slot: &Slot, now: Instant) -> SessionRequest {
     }
 }
 
-/// Whether a call may outlast the group timeout, because its client has asked to wait anyway.
+/// Whether a request may outlast the group timeout, because it is a reserve whose own timeout has not passed.
 fn may_keep_waiting(request: &SessionRequest, waited: Duration) -> bool {
     match request.as_beanstalk() {
         Some(Request::Reserve) => true,
@@ -262,7 +262,7 @@ pub(super) fn is_reserve(request: &SessionRequest) -> bool {
     )
 }
 
-/// Returns the answer to a command that no group accepted in time.
+/// Returns the reply to a command that no group accepted in time (design 9).
 fn timeout_reply(request: &SessionRequest) -> SessionReply {
     match request.as_beanstalk() {
         Some(Request::Put { .. }) => SessionReply::Draining,
@@ -270,8 +270,8 @@ fn timeout_reply(request: &SessionRequest) -> SessionReply {
     }
 }
 
-/// Whether a command can be retried even if it may have been executed: it is read-only, or its effect ends
-/// with the session.
+/// Whether a command can be retried even if it may have been executed: it is read-only, or its effect ends with the
+/// session.
 pub(super) fn is_retryable(request: &SessionRequest) -> bool {
     matches!(
         request.as_beanstalk(),
@@ -290,7 +290,8 @@ pub(super) fn is_retryable(request: &SessionRequest) -> bool {
     )
 }
 
-/// Whether the answer may report a tube as empty, which is only reliable if it comes from the tube's owner.
+/// Whether the reply may report a tube as empty or missing, which is reliable only if it comes from the tube's current
+/// owner.
 pub(super) fn reports_empty_tube(request: &SessionRequest, reply: &SessionReply) -> bool {
     let about_tube = matches!(
         request.as_beanstalk(),

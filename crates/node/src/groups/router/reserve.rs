@@ -1,8 +1,15 @@
 //! A reserve that spans several groups.
 //!
-//! The router polls all of them and takes a job from the one with the best offer, or waits for a notification
-//! if none has a job. It takes from one group at a time, so one reserve never yields two jobs. If another
-//! client takes the job first, the router polls again.
+//! Blocking in all of them could reserve several jobs at once, so the router proceeds in three phases:
+//!
+//! 1. *Polling*: it asks each group for its best ready job, without reserving it.
+//! 2. *Reserving*: it sends `reserve-with-timeout 0` to the group whose job is most urgent, or oldest among equals. If
+//!    another client was faster, it polls again.
+//! 3. *Waiting*: if no group has a job, it leaves a long poll in each, which returns when a job may be ready.
+//!
+//! Only one group executes the reserve at a time, so it yields at most one job. A group that does not answer a poll
+//! delays the others by at most [`POLL_TIMEOUT`]. It may have a job, though, so a reserve that times out without its
+//! response gets `INTERNAL_ERROR` instead of `TIMED_OUT`. See design 17.4 and 17.5.
 
 use std::{
     cmp::Reverse,
@@ -25,8 +32,7 @@ use crate::{
 /// A group that has not responded within this time no longer delays the others.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The interval at which a waiting reserve polls all groups without a notification, in case one was
-/// unreachable.
+/// How often a waiting reserve polls all groups again, in case a notification was lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct MultiGroupReserve {
@@ -34,8 +40,9 @@ pub(super) struct MultiGroupReserve {
     poll_number: u64,
     /// The deadline of the reserve, if it has one.
     deadline: Option<Instant>,
+    /// The result of each polled group, or `None` while it is outstanding.
     results: BTreeMap<GroupId, Option<JobAvailability>>,
-    /// The groups that are not responding, and since when. They do not delay the others.
+    /// The groups that are not responding, and since when. The reserve proceeds without waiting for them.
     unresponsive_since: BTreeMap<GroupId, Instant>,
     /// When the current round of polls started.
     polled_at: Instant,
@@ -47,8 +54,9 @@ pub(super) struct MultiGroupReserve {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReservePhase {
     Polling,
-    /// A reserve has been sent to one group, and its answer is pending.
+    /// A reserve has been sent to one group, and its reply is pending.
     Reserving,
+    /// No group had a job, and each has a long poll.
     Waiting,
 }
 
@@ -91,7 +99,7 @@ impl MultiGroupReserve {
 }
 
 impl Router {
-    /// Starts the first call in the pipeline as a reserve across several groups.
+    /// Starts the request at `index`, which must be the first, as a reserve across several groups.
     pub(super) fn start_reserve(&mut self, index: usize, now: Instant) {
         let slot = &mut self.slots[index];
         let started_at = *slot.started_at.get_or_insert(now);
@@ -178,7 +186,7 @@ impl Router {
         }
     }
 
-    /// Handles the loss of a leg that was being polled.
+    /// Handles the loss of a group session that was being polled.
     pub(super) fn on_polled_session_lost(&mut self, group: GroupId, now: Instant) {
         if let Some(reserve) = self.reserve_mut()
             && let Some(result) = reserve.results.get_mut(&group)
@@ -304,7 +312,7 @@ impl Router {
         }
     }
 
-    /// Asks every group for a notification, because no job is ready.
+    /// Sends a long poll to every group involved, because no job is ready.
     fn wait(&mut self, now: Instant) {
         self.last_poll_number += 1;
         let number = self.last_poll_number;
@@ -313,8 +321,8 @@ impl Router {
             return;
         };
         if groups.len() < 2 {
-            // The reservations in other groups have ended, so the client can join the wait queue of the
-            // remaining group.
+            // Only one group is still involved, for example because the reservations in the others have ended. The
+            // reserve can block in that group's wait queue.
             if let Some(slot) = self.slots.front_mut() {
                 slot.state = RouteState::Queued(None);
             }
@@ -333,6 +341,7 @@ impl Router {
         }
     }
 
+    /// Cancels any long polls and tries to reserve a job in `group`, without blocking.
     fn reserve_from(&mut self, group: GroupId, now: Instant) {
         let Some(reserve) = self.reserve_mut() else {
             return;
@@ -354,14 +363,14 @@ impl Router {
         self.slots[0].sent_at = Some(now);
     }
 
-    /// Handles the result of an attempt to take a job.
+    /// Handles the result of an attempt to reserve a job in one group.
     pub(super) fn on_reserve_result(&mut self, group: GroupId, reply: SessionReply, now: Instant) {
         if self.reserve_mut().is_none() {
             return;
         }
         match reply {
             SessionReply::Reserved { .. } => self.complete(0, group, reply, now),
-            // Another client took the job first.
+            // Usually another client has reserved the job first.
             _ => self.poll_all(now),
         }
     }

@@ -1,4 +1,4 @@
-//! A node that is to stop lets its clients go, those too that wait or work in another group.
+//! Tests of how a stopping node closes clients that wait or have jobs in another group.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::{HOME, REMOTE, Request, ShardedFixture, put, tube, watch_only};
 use crate::drain_policy::ClientDrain;
 
 impl ShardedFixture {
-    /// As a node does with a client that has no job there.
+    /// Closes the client's home session gracefully, as a stopping node does.
     fn close_home_session(&mut self, index: usize) {
         let session = self.clients[index].sessions[&HOME].id;
         let group_fixture = self.groups.get_mut(&HOME).expect("a group");

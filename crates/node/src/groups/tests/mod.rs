@@ -1,5 +1,5 @@
-//! Stories of clients in touch with two groups: their routers, the sessions and machines of both, a wound
-//! clock, and no task.
+//! Tests of routers against two groups, with real session tables and state machines. They use a manual clock and no
+//! tasks.
 
 mod drain;
 mod random;
@@ -26,12 +26,12 @@ use crate::{
 const HOME: GroupId = GroupId(0);
 const REMOTE: GroupId = GroupId(1);
 
-/// Everything of `away…` is in the other group.
+/// Two groups and their clients. Initially, the tubes that match `away*` belong to the remote group.
 struct ShardedFixture {
     groups: BTreeMap<GroupId, SessionFixture>,
     clients: Vec<TestClient>,
     version: u64,
-    /// What the other group says comes later.
+    /// While this is set, the events of the remote group are held back.
     remote_is_stalled: bool,
 }
 
@@ -41,14 +41,14 @@ struct TestClient {
     replies: Vec<String>,
     reserved_jobs: Vec<JobId>,
     is_closed: bool,
-    /// Its node stands still, and hears later what is said to it.
+    /// The client's node is stalled. Its events are queued until it resumes.
     is_frozen: bool,
 }
 
 struct TestSession {
     id: ConnectionId,
     events: Arc<Mutex<Vec<GroupEvent>>>,
-    /// Waits for something to come up in these tubes.
+    /// The number and tubes of the pending long poll.
     long_poll: Option<(u64, Vec<TubeName>)>,
 }
 
@@ -100,7 +100,7 @@ impl ShardedFixture {
         sharded
     }
 
-    /// All machines and routers hear of a new table.
+    /// Installs a new routing table in both state machines and in the routers that are not frozen.
     fn set_rules(&mut self, rules: &[(&str, GroupId)]) {
         self.version += 1;
         let table = table(self.version, rules);
@@ -148,7 +148,7 @@ impl ShardedFixture {
         self.run_until_idle();
     }
 
-    /// The connection to a group breaks; the session there ends.
+    /// Breaks the client's link to a group, which ends its session there.
     fn break_session(&mut self, index: usize, group: GroupId) {
         if let Some(session) = self.clients[index].sessions.remove(&group) {
             let group_fixture = self.groups.get_mut(&group).expect("a group");
@@ -160,7 +160,8 @@ impl ShardedFixture {
         self.run_until_idle();
     }
 
-    /// A node stands still; the other group gives what its client held there to others.
+    /// Stalls the client's node. With `session_is_lost`, the remote group also ends the client's session and releases
+    /// its jobs.
     fn freeze(&mut self, index: usize, session_is_lost: bool) {
         let client = &mut self.clients[index];
         client.is_frozen = true;
@@ -187,7 +188,7 @@ impl ShardedFixture {
         self.run_until_idle();
     }
 
-    /// Until nobody has anything to do.
+    /// Runs the routers and both groups until no router has actions or events left.
     fn run_until_idle(&mut self) {
         for _ in 0..10_000 {
             let mut busy = false;
@@ -321,7 +322,7 @@ impl ShardedFixture {
         busy
     }
 
-    /// Where jobs are: ready and held, over both groups.
+    /// Returns the numbers of ready and of reserved jobs in both groups together.
     fn jobs(&self) -> (u64, u64) {
         let servers = self
             .groups
@@ -454,7 +455,7 @@ fn losing_a_group_disconnects_only_clients_with_jobs_there() {
     fixture.send(waiter, [Request::Use(tube("away")), put("a")]);
     fixture.send(holder, watch_only(&["away"]));
     fixture.take_replies(holder);
-    // Who only waits goes on through another node.
+    // A client without a reservation keeps waiting, through a new session.
     fixture.send(waiter, watch_only(&["away", "here"]));
     fixture.take_replies(waiter);
     fixture.send(holder, [Request::Reserve]);
@@ -472,7 +473,7 @@ fn losing_a_group_disconnects_only_clients_with_jobs_there() {
     );
 }
 
-/// A node that was frozen finds a job for its client that the group has long given to somebody else.
+/// A stalled node resumes and finds a job for its client, which the group has since given to another worker.
 #[test]
 fn a_job_that_was_reassigned_during_a_stall_is_not_delivered() {
     for tubes in [&["away"] as &[_], &["away", "here"]] {
@@ -525,7 +526,7 @@ fn reserves_do_not_keep_waiting_for_a_stalled_group() {
         fixture.advance(50);
         fixture.send(worker, [Request::Reserve]);
     }
-    // It is back, and has the oldest job. Who asks often hears of that soon.
+    // The remote group responds again and has the oldest job. A worker that keeps reserving soon gets it.
     fixture.remote_is_stalled = false;
     for _ in 0..25 {
         fixture.advance(50);

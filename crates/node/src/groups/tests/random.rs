@@ -1,4 +1,4 @@
-//! Whatever happens: clients that work, connections that break, nodes that stand still, tubes that move.
+//! A randomized test of routers. Workers reserve and settle jobs while links break, nodes stall and tubes move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::{HOME, REMOTE, ShardedFixture, tube, watch_only};
 const TUBES: [&str; 3] = ["here", "away.a", "away.b"];
 
 struct WorkerModel {
-    /// Reserves without an answer; they are its last commands.
+    /// The number of unanswered reserves. They are the worker's latest commands.
     pending_reserves: usize,
     reserved_jobs: BTreeSet<JobId>,
 }
@@ -22,7 +22,7 @@ struct RandomScenario {
     random: StdRng,
     producer: usize,
     workers: BTreeMap<usize, WorkerModel>,
-    /// Acknowledged and not deleted.
+    /// The jobs that have been acknowledged and not deleted.
     jobs: BTreeSet<JobId>,
     owners: BTreeMap<&'static str, GroupId>,
 }
@@ -114,7 +114,7 @@ impl RandomScenario {
         self.workers.insert(worker, idle);
     }
 
-    /// Says one thing, if the last one is answered.
+    /// Sends a random command, unless the worker has an unanswered reserve.
     fn send_worker_command(&mut self, index: usize) {
         let worker = self.workers.get_mut(&index).expect("a worker");
         if worker.pending_reserves > 0 {
@@ -143,7 +143,7 @@ impl RandomScenario {
             Request::Release { job, .. } => {
                 worker.reserved_jobs.remove(job);
             }
-            // Some ask for more than one job at once.
+            // Sometimes pipeline two reserves.
             _ => worker.pending_reserves = self.random.random_range(1..3),
         }
         println!(
@@ -154,7 +154,7 @@ impl RandomScenario {
         self.fixture.send(index, command);
     }
 
-    /// Only one that is empty: others can't be placed.
+    /// Moves a random tube to the other group if it is empty. A tube with jobs cannot be placed.
     fn move_empty_tube(&mut self) {
         let name = TUBES[self.random.random_range(0..TUBES.len())];
         let groups = self.fixture.groups.values();
@@ -229,7 +229,7 @@ impl RandomScenario {
         );
     }
 
-    /// When all connections are well again nobody waits beside a ready job.
+    /// Resumes all stalled nodes, then checks that no worker waits for a tube that has a ready job.
     fn finish(&mut self) {
         let workers: Vec<_> = self.workers.keys().copied().collect();
         for worker in workers {
@@ -263,8 +263,8 @@ impl std::fmt::Debug for WorkerModel {
     }
 }
 
-/// Who asks for one job gets one; a job has one holder among those who were told of it; none is lost; none is ready
-/// while somebody waits for it.
+/// Checks that a reserve yields at most one job, that no two running workers have the same job, that no job is lost,
+/// and that no job stays ready while a worker waits for it.
 #[test]
 fn each_job_has_at_most_one_worker_under_random_faults() {
     let seeds = match std::env::var("SEED") {

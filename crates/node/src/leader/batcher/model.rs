@@ -1,3 +1,5 @@
+//! Exposes [`ProposalBatcher`] to the model checker.
+
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
@@ -5,22 +7,20 @@ use trellis_types::IncarnationId;
 
 use super::ProposalBatcher;
 
-/// The leader's merger as a value.
+/// A public wrapper that the model checker can clone and hash.
 #[derive(Clone, Debug, Default)]
 pub struct ModelBatcher(ProposalBatcher);
 
 impl ModelBatcher {
-    /// A new stream of an origin takes the place of the one before.
     pub fn open(&mut self, incarnation: IncarnationId, stream: u64) {
         self.0.open(incarnation, stream);
     }
 
-    /// The stream of an origin is over.
     pub fn close(&mut self, incarnation: IncarnationId) {
         self.0.close(incarnation);
     }
 
-    /// A batch of an origin; `false` if its stream has to end.
+    /// Queues a batch. Returns false if the stream must be closed.
     pub fn accept(
         &mut self,
         incarnation: IncarnationId,
@@ -31,19 +31,18 @@ impl ModelBatcher {
         self.0.accept(incarnation, stream, seq, 1, batch).is_ok()
     }
 
-    /// Whether anything waits to be proposed.
     pub fn has_queued_batches(&self) -> bool {
         !self.0.queue.is_empty()
     }
 
-    /// What waits, as one entry. The bound of entries in flight plays no part.
+    /// Removes the next entry and completes it at once, so that the limits on entries in flight do not apply.
     pub fn next_entry(&mut self) -> Option<(Vec<Bytes>, Vec<IncarnationId>)> {
         let entry = self.0.next_entry()?;
         self.0.on_entry_completed();
         Some((entry.batches, entry.incarnations))
     }
 
-    /// Everything that decides what happens next, names of streams aside.
+    /// Hashes the state that determines future behavior. Stream IDs are left out, so that equivalent states match.
     pub fn fingerprint(&self, hash: &mut impl Hasher) {
         let mut cursors: Vec<_> = self
             .0

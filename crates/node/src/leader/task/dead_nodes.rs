@@ -1,7 +1,7 @@
-//! Suspends the origins of nodes whose process is known to have ended, without waiting for their silence.
+//! Suspends the incarnations of nodes whose process appears to have ended, without waiting for missed pings.
 //!
-//! A stream also closes at every election, so its end only prompts a question to the node. The leader proposes nothing
-//! until it has the answer, because the next entry could give a job to a worker of the dead node.
+//! A stream also closes at every election, so a closed stream only triggers a probe of the node. The leader proposes
+//! nothing until the probe completes, because the next entry could give a job to a worker of the dead node.
 
 use std::time::Duration;
 
@@ -14,11 +14,12 @@ use trellis_types::{ConnectionId, IncarnationId, SessionId};
 use super::LeaderTask;
 use crate::{PeerCalls, leader::liveness_log::log_liveness_changes};
 
-/// A dead process is refused within a round trip. Silence is left to `Presence`.
+/// The host of a dead process refuses the connection within a round trip. A node that does not respond at all is left
+/// to the liveness check.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 
 impl LeaderTask {
-    /// Asks the nodes of the selected origins whether they still exist, and suspends those that do not.
+    /// Probes the nodes of the selected incarnations, and suspends the incarnations that no longer exist.
     pub(super) async fn suspend_dead(&mut self, select: impl Fn(IncarnationId) -> bool) {
         let Some(peers) = self.context.peers().filter(|_| !self.quorum_lost()) else {
             return;
@@ -50,7 +51,8 @@ impl LeaderTask {
     }
 }
 
-/// Asks twice, because the first request can fail on a connection that broke earlier.
+/// Returns true if the node no longer has the incarnation, or if requests to it fail at once. Tries twice, because the
+/// first request can fail on a connection that broke earlier.
 async fn is_dead(peers: &dyn PeerCalls, incarnation: IncarnationId) -> bool {
     let connection = ConnectionId(0);
     for _ in 0..2 {

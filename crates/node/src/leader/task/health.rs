@@ -1,4 +1,4 @@
-//! Writes the findings of the fault detector to the log (docs/adr/0015).
+//! Writes the findings of the fault detector to the log (ADR 0015).
 
 use trellis_queue::{IncarnationView, LEVEL_4, LeaderCommand, Machine};
 use trellis_types::Timestamp;
@@ -7,7 +7,8 @@ use super::{LeaderTask, ProposalKind};
 use crate::incidents::Faults;
 
 impl LeaderTask {
-    /// Records faults, and lets deliveries time out whose whole time is accounted for.
+    /// Records pending faults. If a delivery has timed out and the leader has observed the cluster up to that time, it
+    /// also confirms this, so that the state machine can decide whether the timeout counts as a failure.
     pub(super) async fn check_health(&mut self, incarnations: &[IncarnationView]) {
         let now = self.next_timestamp();
         let active = incarnations.iter().filter(|view| !view.suspended);

@@ -1,4 +1,4 @@
-//! Proposes to open, suspend, resume and end origins.
+//! Proposes the commands that open, suspend, resume and expire incarnations.
 
 use std::time::Duration;
 
@@ -7,14 +7,13 @@ use trellis_types::IncarnationId;
 
 use super::{LeaderTask, ProposalKind};
 
-/// The feature level from which on jobs can be taken back.
+/// The first feature level at which reservations can be revoked.
 const REVOCATION_LEVEL: u32 = 2;
-/// An OpenOrigin is proposed again after this time.
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 impl LeaderTask {
-    /// Proposes what is to become of origins. Before one is given up for a while or for good, what no
-    /// client of it was told of goes to others.
+    /// Proposes `commands` in one entry. Before an incarnation is suspended, expired or replaced, the entry revokes the
+    /// reservations that none of its clients can have received.
     pub(super) async fn propose_incarnation_changes(&mut self, commands: Vec<LeaderCommand>) {
         let mut expanded = Vec::with_capacity(commands.len());
         let mut resumed = Vec::new();
@@ -55,7 +54,7 @@ impl LeaderTask {
         commands: &mut Vec<LeaderCommand>,
     ) {
         let lease_expiry = self.leases.revoke(incarnation);
-        // Suspended first, or it would get its own jobs back.
+        // Suspend first, or the revoked jobs would go back to the same node's waiters.
         commands.push(LeaderCommand::SuspendIncarnation(incarnation));
         let level = self.consensus.with_machine(Machine::feature_level);
         if level >= REVOCATION_LEVEL {
@@ -66,7 +65,8 @@ impl LeaderTask {
         }
     }
 
-    /// Keeps the reservations of an origin that is about to end, if they have time left.
+    /// Lets the reservations of an incarnation that is about to end outlive it, so that its workers can reconnect and
+    /// finish them, for as long as `keep_reservations` allows.
     fn orphan_reservations(
         &mut self,
         incarnation: IncarnationId,
@@ -80,7 +80,8 @@ impl LeaderTask {
         }
     }
 
-    /// Proposes to open an origin that has a stream and that the machine does not know yet.
+    /// Proposes to open an incarnation that has a stream, unless the state machine has already opened this epoch or a
+    /// later one, or the node is retired.
     pub(super) async fn open_incarnation(&mut self, incarnation: IncarnationId) {
         let (is_new, retired) = self.consensus.with_machine(|machine| {
             let highest = machine

@@ -1,3 +1,5 @@
+//! Tests of the bootstrap decisions.
+
 use trellis_consensus::{Member, Membership, Position};
 
 use super::*;
@@ -166,12 +168,12 @@ fn a_waiting_node_reports_a_peer_bound_to_a_cluster_that_is_not_running() {
 #[test]
 fn an_empty_node_never_initializes_if_a_cluster_exists() {
     let existing = member_response("n1", &["n0", "n1", "n2"]);
-    // Its id is among the members: it had bound itself, and its first entry is on the way.
+    // The membership lists its ID: it was bound during the bootstrap, and has not received the first entry yet.
     assert_eq!(
         config("n2").next_step(&round(Some(X), vec![existing.clone()])),
         BootstrapStep::AlreadyMember(X)
     );
-    // The same name with a new id: its disk was lost.
+    // A node with a known name and a new ID has lost its disk.
     let replacement = BootstrapConfig {
         id: NodeId(77),
         ..config("n0")
@@ -289,7 +291,7 @@ fn a_bind_request_with_other_initial_members_is_refused() {
     );
 }
 
-/// A cluster that began with a backup knows one node, and its configuration the others.
+/// A restored cluster's membership has one node. The others are known only from that node's `initial_members`.
 #[test]
 fn a_node_that_a_restored_cluster_awaits_joins_automatically() {
     let restored = HelloResponse {

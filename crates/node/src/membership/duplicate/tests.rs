@@ -1,3 +1,5 @@
+//! Tests of the decisions about duplicate processes.
+
 use super::*;
 
 const ME: BootId = BootId(1);
@@ -11,7 +13,7 @@ fn node(boot_id: BootId) -> AddressProbe {
     }
 }
 
-/// The node says that it is at "here"; its log has these addresses.
+/// Decides the claim of a process that advertises the address "here", given these probe results.
 fn claim_after(probes: &[(&str, AddressProbe)], elapsed: Duration) -> IdClaim {
     let probes = probes
         .iter()

@@ -1,3 +1,5 @@
+//! Tests of the hello handshake's decision.
+
 use trellis_consensus::{Member, Position};
 
 use super::*;
@@ -30,7 +32,7 @@ fn membership(index: u64, ids: &[u64]) -> Membership {
     }
 }
 
-/// Node 1 of three, restarted with run 4, term 3 and log index 90.
+/// Returns node 1 of three, restarted with epoch 4, term 3 and log index 90.
 fn restarted() -> LocalProgress {
     LocalProgress {
         id: NodeId(1),
@@ -149,7 +151,7 @@ fn a_single_voter_needs_no_response() {
 
 #[test]
 fn the_majority_is_taken_from_the_newest_membership() {
-    // Alone when it stopped; two more have joined since.
+    // The node's own membership lists only itself, but a peer has a later one with five voters.
     let mut local = restarted();
     local.membership = membership(0, &[1]);
     let newer = HelloResponse {

@@ -1,3 +1,5 @@
+//! Tests of the leader's membership decisions.
+
 use trellis_consensus::Position;
 
 use super::*;
@@ -10,7 +12,7 @@ fn member(id: u64, name: &str) -> Member {
     }
 }
 
-/// Three voters n1, n2, n3, all present and level; node 1 leads.
+/// Returns three live, caught-up voters named n1, n2 and n3. Node 1 is the leader.
 fn three_voters() -> ClusterView {
     let members: BTreeMap<NodeId, Member> = [1, 2, 3]
         .map(|id| (NodeId(id), member(id, &format!("n{id}"))))
@@ -85,7 +87,7 @@ fn assert_idle(cluster_view: &ClusterView, needle: &str) {
 #[test]
 fn a_stable_membership_needs_no_step() {
     assert_eq!(next_step(&three_voters()), MembershipStep::Idle(Vec::new()));
-    // No voter is removed for merely being away.
+    // A voter is not removed merely because it is unreachable.
     assert_eq!(
         next_step(&three_voters().with_dead(3)),
         MembershipStep::Idle(Vec::new())
@@ -133,7 +135,7 @@ fn a_voter_is_replaced_only_while_the_other_voters_are_live() {
 
 #[test]
 fn a_new_node_and_a_replacement_do_not_wait_for_each_other() {
-    // n4 waits for n3, whose disk is lost.
+    // n3 has lost its disk, so n4 cannot be promoted.
     let cluster_view = three_voters().with_learner(4, "n4").with_dead(3);
     assert_idle(&cluster_view, "waiting for n3");
     assert_eq!(
@@ -179,7 +181,7 @@ fn two_dead_voters_of_five_are_replaced_one_after_the_other() {
     let both = lagging.with_view(9, |member_view| member_view.lag = Some(0));
     let (dead, new) = (NodeId(4), NodeId(8));
     assert_eq!(next_step(&both), MembershipStep::Replace { dead, new });
-    // A voter that is merely away is waited for, whoever else is replaced.
+    // An unreachable voter without a replacement blocks the replacement of other voters.
     let unreachable = both.with_view(2, |member_view| member_view.live = false);
     assert_idle(&unreachable, "waiting for n2");
 }

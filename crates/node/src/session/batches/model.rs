@@ -1,3 +1,5 @@
+//! Model checker support for [`BatchQueue`].
+
 use std::{
     hash::{Hash, Hasher},
     time::Instant,
@@ -10,8 +12,8 @@ use trellis_types::IncarnationId;
 use super::{BatchQueue, InflightBatch, PendingItem};
 
 impl BatchQueue {
-    /// Everything that decides what happens next. Numbers of batches count from the last one, so
-    /// that it does not matter how many there have been.
+    /// Hashes the state that determines future behavior. Batch IDs are hashed relative to the latest one, so that
+    /// states that differ only in their absolute IDs are equal.
     pub(crate) fn fingerprint(&self, start: Instant, hash: &mut impl Hasher) {
         let offset = |oldest: Option<Instant>| oldest.map(|oldest| oldest.duration_since(start));
         (self.last_seq, self.last_id - self.last_sent_id).hash(hash);
@@ -38,13 +40,13 @@ impl BatchQueue {
         }
     }
 
-    /// How long ago a batch of that number was, in batches.
+    /// Returns the batch's ID relative to the newest batch, whose age is 1.
     pub(crate) fn age_of(&self, id: u64) -> u64 {
         self.last_id + 1 - id
     }
 
-    /// Breaks a rule: everything that is not applied becomes one new batch under the first seq.
-    /// Returns the riders and the number that they ride under now.
+    /// Breaks the design on purpose: sends what may be sent, then merges all batches in flight under the first one's
+    /// sequence number. Returns the merged batch's ID and items.
     pub(crate) fn merge_inflight(
         &mut self,
         incarnation: IncarnationId,

@@ -1,8 +1,9 @@
-//! Commands for jobs that this session has not reserved (docs/adr/0021).
+//! Commands for jobs that this session has not reserved (ADR 0021).
 //!
-//! Such a command may come from a worker that has reconnected, so it is submitted as a [`Command::Claim`]. If a session
-//! of another node has the job, the command waits until that session is known to exist or to be gone. It may then be
-//! submitted again, so later commands travel in the same batch, where the state machine skips them, or wait.
+//! Such a command may come from a worker that has reconnected, so it is submitted as a [`Command::Claim`], which can
+//! take over the worker's earlier reservation. If a session of another node has the job, the claim waits until that
+//! session is known to exist or to be gone. In the latter case it is submitted again. Later commands must not overtake
+//! it, so they either join the same batch, where the state machine skips them, or stay queued.
 
 use trellis_queue::Command;
 use trellis_types::{JobId, SessionId};
@@ -11,18 +12,19 @@ use trellis_wire::beanstalk::Request;
 use super::SessionState;
 use crate::{SessionReply, session::Outbound};
 
-/// Reservations that time out stay in [`Connection::reserved`], so its size needs a bound. A forgotten one only makes
-/// a command wait for its batch.
+/// The size limit of [`SessionState::reserved_jobs`], from which expired reservations are not removed. Evicting a job
+/// is safe: a command for it is then submitted as a claim, which only limits pipelining.
 const TRACKED_JOBS_MAX: usize = 1_024;
 
 impl SessionState {
-    /// Whether a command has to be submitted as a claim.
+    /// Returns whether a command must be submitted as a claim.
     pub(super) fn needs_claim(&self, command: &Command, outbound: &Outbound) -> bool {
         let job = command.claimed_job();
         outbound.supports_orphans && job.is_some_and(|job| !self.reserved_jobs.contains(&job))
     }
 
-    /// Takes back a claim, and the calls behind it, because `holder` has the job.
+    /// Requeues a claim and the requests after it, because `holder` has the job. The claim then waits for a read that
+    /// checks whether `holder` still exists.
     pub(crate) fn await_holder(
         &mut self,
         index: usize,
@@ -33,20 +35,20 @@ impl SessionState {
         self.slots[index].holder = Some(holder);
     }
 
-    /// Lets the claim at `place` be submitted again, because the job has lost its holder.
+    /// Requeues the claim at `index` for submission, because the job's holder no longer prevents it.
     pub(crate) fn retry_claim(&mut self, index: usize, outbound: &mut Outbound) {
         self.on_skipped(index, outbound);
         self.slots[index].holder = None;
     }
 
-    /// Stops counting the call at `place` as a claim in flight.
+    /// Stops counting the request at `index` as a claim in flight.
     pub(super) fn end_claim(&mut self, index: usize) {
         if std::mem::take(&mut self.slots[index].is_claim) {
             self.inflight_claims -= 1;
         }
     }
 
-    /// Updates the jobs that the session has reserved.
+    /// Updates `reserved_jobs` from the reply to the request at `index`.
     pub(super) fn track_reservations(&mut self, index: usize, reply: &SessionReply) {
         match (self.slots[index].request.as_beanstalk(), reply) {
             (_, SessionReply::Reserved { job, .. })

@@ -1,4 +1,4 @@
-//! What there is to do for a call: as the session stands, and as it stood.
+//! Translates a session's requests into state machine commands, reads and local actions.
 
 use std::{borrow::Cow, time::Instant};
 
@@ -9,33 +9,33 @@ use trellis_wire::beanstalk::Request;
 use super::{RequestState, SessionState, Slot, Undo, undo::undo_swap_remove};
 use crate::{SessionReply, SessionRequest, TubeRefChange, session::ReadQuery};
 
-/// What there is to do for a call.
+/// What a session must do to execute a request.
 pub(super) enum SlotAction {
-    /// Its answer is known.
+    /// Send this reply, which needs neither the log nor a read.
     Reply(SessionReply),
     /// Make this tube the used one.
     Use(TubeName),
     /// Add this tube to the watch list.
     Watch(TubeName),
-    /// Take this tube off the watch list.
+    /// Remove this tube from the watch list.
     Ignore(TubeName),
-    /// Note an interest in a tube.
+    /// Add or remove a tube reference for a router.
     TubeRef(TubeRefChange),
-    /// Read this when everything before it is answered.
+    /// Perform this read once all earlier requests are answered.
     Read(ReadQuery),
-    /// Send this through the log.
+    /// Submit this command through the log.
     Submit(Command),
-    /// End the connection when everything before it is answered.
+    /// Close the session once all earlier requests are answered.
     Quit,
 }
 
 impl SessionState {
-    /// What there is to do for the call at `place` as the session stands.
+    /// Returns the action for the request at `index`, given the session's current tubes.
     pub(super) fn action(&self, index: usize) -> SlotAction {
         self.action_with_tubes(index, &self.used, &self.watched)
     }
 
-    /// What there is to do for the call at `place` with these tubes used and watched.
+    /// Returns the action for the request at `index`, given these tubes. A routed request carries its own.
     fn action_with_tubes(&self, index: usize, used: &TubeName, watched: &[TubeName]) -> SlotAction {
         let slot = &self.slots[index];
         let request = match &slot.request {
@@ -69,7 +69,7 @@ impl SessionState {
                 },
             })
         };
-        // Without a wildcard: here the compiler asks what a new command does.
+        // There is no wildcard arm, so that adding a command causes a compile error here.
         match request {
             Request::Quit => SlotAction::Quit,
             Request::Use(tube) => SlotAction::Use(tube.clone()),
@@ -128,7 +128,8 @@ impl SessionState {
         }
     }
 
-    /// The command of a slot that waits in a batch, to be encoded once more.
+    /// Returns the command, timeout start and size of a request in the unsent batch `batch_id`, so that it can be
+    /// encoded again. Returns `None` if the request is no longer in that batch.
     pub(crate) fn unsent_command(
         &self,
         index: usize,
@@ -141,8 +142,7 @@ impl SessionState {
             } if submitted_in == batch_id => {}
             _ => return None,
         }
-        // Use and watch ride as the origin's own TubeRef, never as a call. What stands behind one
-        // in the connection is taken back with it, so `used` and `watched` are as they were.
+        // `use` and `watch` are submitted as tube references rather than as requests, so they do not get here.
         let SlotAction::Submit(command) = self.action_at_submission(index) else {
             return None;
         };
@@ -154,8 +154,8 @@ impl SessionState {
         Some((command, slot.waiting_since, bytes))
     }
 
-    /// What there was to do for the call at `place` as the session stood when it was submitted:
-    /// later changes of the used tube and the watch list are undone in thought.
+    /// Returns the action that the request at `index` had when it was submitted. Later changes to the used and watched
+    /// tubes are reverted on a copy.
     fn action_at_submission(&self, index: usize) -> SlotAction {
         let mut used = &self.used;
         let mut watched = Cow::Borrowed(&self.watched);

@@ -1,4 +1,4 @@
-//! The reserves of a connection while its node drains.
+//! Handles a session's reserves while its node drains.
 
 use std::time::Instant;
 
@@ -8,7 +8,8 @@ use trellis_wire::beanstalk::Request;
 use super::{RequestState, SessionState};
 use crate::{SessionReply, SessionRequest};
 
-/// Whether a command takes jobs for its session. A lease does not depend on the node that granted it.
+/// Returns whether a command is a reserve, or a pull that reserves messages for its session. A pull with a message
+/// lease does not count, because that lease outlives the node.
 pub(super) fn takes_jobs(command: &Command) -> bool {
     match command {
         Command::Reserve { .. } => true,
@@ -28,12 +29,12 @@ fn is_reserve(request: &SessionRequest) -> bool {
 }
 
 impl SessionState {
-    /// Whether any unanswered call takes jobs for the session.
+    /// Returns whether any unanswered request is a reserve, or a pull without a message lease.
     pub(crate) fn is_reserving(&self) -> bool {
         self.slots.iter().any(|slot| is_reserve(&slot.request))
     }
 
-    /// Whether the session may have received a job since this time, or may still receive one.
+    /// Returns whether the session may have received a job since `since`, or may still receive one.
     pub(crate) fn may_get_a_job(&self, since: Instant) -> bool {
         let may_reserve = |request: &SessionRequest| {
             is_reserve(request)
@@ -47,7 +48,7 @@ impl SessionState {
             || (!is_only_refused && self.slots.iter().any(|slot| may_reserve(&slot.request)))
     }
 
-    /// The first call, if it is a reserve that has no job because the node drains. Its reply is withheld.
+    /// Returns the first request if it is a reserve that ended without a job during a drain. Its reply is withheld.
     pub(crate) fn refused_reserve(&self) -> Option<&SessionRequest> {
         if self.quiet_since.is_none() || self.has_hung_up || self.closing {
             return None;

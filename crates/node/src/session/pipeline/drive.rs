@@ -1,4 +1,4 @@
-//! What a connection does with its calls when their turn comes.
+//! Starts a session's queued requests, in order. Each is answered locally, started as a read or added to a batch.
 
 use std::time::Instant;
 
@@ -27,7 +27,7 @@ use crate::{
 };
 
 impl SessionState {
-    /// Submits what may be submitted, and answers what needs no leader.
+    /// Starts queued requests until one must wait, and collects the replies that are ready.
     pub(crate) fn drive(&mut self, context: &mut DriveContext<'_>) -> DriveOutcome {
         self.collect_replies();
         while self.queued > 0 && !self.is_reading() {
@@ -62,7 +62,7 @@ impl SessionState {
         DriveOutcome::Continue
     }
 
-    /// The first held call gets a new state, or nothing happens because it has to wait.
+    /// Starts the first queued request, which is at `index`. Returns false if it must stay queued.
     fn advance(&mut self, index: usize, context: &mut DriveContext<'_>) -> bool {
         let slot = &self.slots[index];
         let timed_out = match (slot.waiting_since, context.timeout_cutoff) {
@@ -70,13 +70,14 @@ impl SessionState {
             _ => false,
         };
         let bytes = slot.request.memory_bytes() + self.tube_name_bytes(&slot.request);
-        // Behind a reserve that may be parked only its own batch is open.
+        // While a reserve may block or a claim is pending, requests may join only its batch.
         if self.blocking_batch.is_some_and(|blocking_batch| {
             blocking_batch != context.outbound.batches.next_batch_id(bytes)
         }) {
             return false;
         }
-        // The kick itself is not under way while it is held for its next portion.
+        // Requests wait while a kick chunk is in flight. The kick itself waits while it is throttled, unless the
+        // session is closing.
         let kick_progress = self.slots[index].kick_progress;
         if self.kick_inflight || (kick_progress.is_throttled(context.now) && !self.closing) {
             return false;
@@ -101,7 +102,7 @@ impl SessionState {
             SlotAction::Submit(Command::Put { .. }) if timed_out => {
                 RequestState::Done(SessionReply::Draining)
             }
-            // What it has done so far is done.
+            // The earlier chunks have taken effect, so the client gets their total rather than an error.
             SlotAction::Submit(Command::KickChunk { .. })
                 if (timed_out || self.closing) && kick_progress.kicked > 0 =>
             {
@@ -112,6 +113,7 @@ impl SessionState {
                 RequestState::Done(SessionReply::Managed(Box::new(refused)))
             }
             SlotAction::Submit(_) if timed_out => RequestState::Done(SessionReply::InternalError),
+            // The node is draining, so the reserve is refused.
             SlotAction::Submit(command) if self.quiet_since.is_some() && takes_jobs(&command) => {
                 RequestState::Done(SessionReply::TimedOut)
             }
@@ -206,9 +208,9 @@ impl SessionState {
         outbound.push(&item, pending, Some(waiting_since), bytes)
     }
 
-    /// Names this worker before its first reserve.
+    /// Submits the worker's protocol and address, once per session, if the feature level supports that.
     fn identify(&mut self, outbound: &mut Outbound) {
-        // Behind a reserve that may park, another item could push the next one out of the guarded batch.
+        // While `blocking_batch` is set, an extra item could push the request itself into the next batch.
         if self.identified || !outbound.supports_identify || self.blocking_batch.is_some() {
             return;
         }
@@ -222,7 +224,7 @@ impl SessionState {
         outbound.push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
     }
 
-    /// The poll of a barrier goes through the log after all: something is ready.
+    /// Submits a zero-timeout reserve or pull through the log, because its read could not answer it.
     pub(crate) fn submit_poll(&mut self, index: usize, now: Instant, outbound: &mut Outbound) {
         let request = self.slots[index].request.clone();
         let bytes = request.memory_bytes() + self.tube_name_bytes(&request);
@@ -273,7 +275,7 @@ impl SessionState {
         }
         let added = !self.watched.contains(&tube);
         if added && self.watched.len() >= limits::WATCH_NAMES_MAX_DEFAULT {
-            // Each reserve carries the whole list: what no reserve could use is refused here.
+            // Every reserve carries the whole watch list, so the list must stay within a reserve's limit.
             return RequestState::Done(SessionReply::OutOfMemory);
         }
         if added {
@@ -287,7 +289,7 @@ impl SessionState {
         state
     }
 
-    /// An interest of a client that keeps its tubes itself.
+    /// Adds or removes a tube reference for a router, which tracks the client's tubes itself.
     fn change_tube_ref(
         &mut self,
         index: usize,
@@ -313,7 +315,8 @@ impl SessionState {
         state
     }
 
-    /// Answered at once if the machine has the reference for sure; else it is set (again).
+    /// Completes the request with `reply` if the tube's replicated reference is confirmed. Otherwise submits the
+    /// reference, and the request waits for it.
     fn ensure_tube_ref(
         &mut self,
         index: usize,
@@ -353,7 +356,7 @@ impl SessionState {
         RequestState::Done(SessionReply::Watching(self.watched.len()))
     }
 
-    /// Counts what a call whose turn has come counts for.
+    /// Adds a request to the node's statistics.
     pub(crate) fn record_stats(&mut self, stats: RequestStats, counters: &mut Counters) {
         if let Some(counter) = stats.counter {
             counters.count(counter);
@@ -366,7 +369,7 @@ impl SessionState {
         }
     }
 
-    /// Bytes of the names that a call's command carries, roughly.
+    /// Estimates the bytes of the tube names that a request's command carries.
     pub(super) fn tube_name_bytes(&self, request: &SessionRequest) -> usize {
         let beanstalk = match request {
             SessionRequest::Beanstalk(beanstalk) => beanstalk,
@@ -397,7 +400,8 @@ fn may_block(command: &Command) -> bool {
     }
 }
 
-/// Whether a pull has nothing to remember if it finds nothing: then it needs no entry.
+/// Returns whether a pull neither waits nor has an idempotency key to record. If it finds no message, it needs no log
+/// entry.
 fn is_poll(pull: &PullCommand) -> bool {
     pull.wait == Some(Seconds(0)) && pull.idempotency_key.is_none()
 }

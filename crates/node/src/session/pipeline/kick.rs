@@ -1,5 +1,8 @@
-//! A kick of many is carried out in portions, one entry of the log each, so that others have their
-//! turn between them (COMPAT, "kick").
+//! Runs a large kick in chunks, one log entry each, so that other clients' commands can run in between (COMPAT,
+//! "kick").
+//!
+//! The client gets one reply with the total. Like beanstalkd, a kick moves buried jobs, or delayed jobs if none is
+//! buried.
 
 use std::time::{Duration, Instant};
 
@@ -10,32 +13,33 @@ use trellis_wire::beanstalk::Request;
 use super::{RequestState, SessionState};
 use crate::SessionReply;
 
-/// How far it is.
+/// The progress of a kick that runs in chunks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct KickProgress {
-    /// So many jobs are kicked.
+    /// The number of jobs kicked so far.
     pub(super) kicked: u32,
-    /// So many were there when it began. What workers bury again between portions lies behind them
-    /// and is not kicked a second time.
+    /// The number of jobs that could be kicked when the kick began. Stopping there ends the kick even if workers keep
+    /// burying the same jobs.
     goal: Option<u32>,
-    /// No job was buried, so it is the delayed ones.
+    /// The tube had no buried job, so the kick moves delayed jobs.
     delayed: bool,
-    /// The next portion is not submitted before this.
+    /// The earliest time at which the next chunk may be submitted.
     throttled_until: Option<Instant>,
 }
 
-/// While others work a kick rests between portions: so many times as long as the last one took.
+/// While other clients are active, a kick pauses after each chunk for this multiple of the chunk's duration, up to
+/// [`THROTTLE_MAX`].
 const THROTTLE_FACTOR: u32 = 3;
 const THROTTLE_MAX: Duration = Duration::from_millis(20);
 
 impl KickProgress {
-    /// How many jobs the next portion of a kick of `bound` may move.
+    /// Returns how many jobs the next chunk may move. `bound` is the limit that the client gave.
     fn next_chunk_size(self, bound: u32) -> u32 {
         let bound = self.goal.map_or(bound, |goal| bound.min(goal));
         bound.saturating_sub(self.kicked).min(KICK_CHUNK_JOBS)
     }
 
-    /// The command of a kick of `bound`: of a large one, its next portion.
+    /// Returns a plain kick if `bound` fits in one chunk, and otherwise the next chunk.
     pub(super) fn command(self, tube: TubeName, bound: u32) -> Command {
         if bound <= KICK_CHUNK_JOBS {
             return Command::Kick { tube, bound };
@@ -51,8 +55,8 @@ impl KickProgress {
         self.throttled_until.is_some_and(|until| until > now)
     }
 
-    /// The next portion has moved `count` jobs; there are `left` of that kind. Whether there may be
-    /// more to do.
+    /// Records that a chunk moved `count` jobs and left `remaining` in the same state. Returns whether another chunk is
+    /// needed.
     fn record_chunk(&mut self, bound: u32, count: u32, remaining: u32) -> bool {
         let was_full = count >= self.next_chunk_size(bound);
         self.kicked = self.kicked.saturating_add(count);
@@ -66,9 +70,10 @@ impl KickProgress {
 }
 
 impl SessionState {
-    /// A portion of a kick has moved `count` jobs and has `left` so many: the kick's answer, if that
-    /// was all. Else when it may go on, which is later than `now` if it `shares` the nodes with
-    /// others: it is held again, and nothing behind it was submitted.
+    /// Records that a chunk moved `count` jobs and left `remaining` in the same state.
+    ///
+    /// Returns the reply if the kick is complete. Otherwise it requeues the kick and returns, as `Err`, the time at
+    /// which the next chunk may be submitted. That is `now` unless `others_active` is set.
     pub(in crate::session) fn on_kick_chunk_applied(
         &mut self,
         index: usize,
@@ -105,7 +110,8 @@ impl SessionState {
 mod tests {
     use super::*;
 
-    /// What the portions of a kick of `bound` ask for, until it is over: (bound, delayed).
+    /// Simulates a kick of `bound`. Returns the size and the `delayed` flag of each chunk, and the number of jobs
+    /// kicked.
     fn run_kick(bound: u32, mut buried: u32, mut delayed: u32) -> (Vec<(u32, bool)>, u32) {
         let (mut progress, mut requested) = (KickProgress::default(), Vec::new());
         loop {
@@ -163,7 +169,7 @@ mod tests {
         );
     }
 
-    /// Found on paper: with workers that bury as fast as it kicks, a kick of everything never ended.
+    /// Without this limit, a kick would never end while workers bury jobs as fast as it kicks them.
     #[test]
     fn jobs_buried_during_a_kick_are_not_kicked() {
         let full_chunk = KICK_CHUNK_JOBS;
@@ -171,7 +177,7 @@ mod tests {
         loop {
             let chunk = progress.next_chunk_size(u32::MAX);
             requested.push(chunk);
-            // Each portion finds as many again as the first one found.
+            // The tube always has as many buried jobs left as after the first chunk.
             if !progress.record_chunk(u32::MAX, chunk, full_chunk + 7) {
                 break;
             }

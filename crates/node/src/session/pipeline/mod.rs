@@ -1,3 +1,20 @@
+//! The request pipeline of one session.
+//!
+//! Each unanswered request occupies a [`Slot`], in arrival order. Requests are started in that order, and replies leave
+//! from the front. A typical request goes from `Queued` to `Submitted` to `Done`; [`RequestState`] lists the other
+//! states. The queued slots are always a suffix of the pipeline.
+//!
+//! A request stays queued in these cases:
+//! - A read is a barrier. It starts when it is the first slot, and later requests wait for it (design 5.8).
+//! - After a reserve that may block, or a claim, requests may join only the same batch. The state machine skips them if
+//!   necessary, and they are requeued. In a later batch they could overtake the skipped ones (design 5.7).
+//! - Once a reserve has blocked, the following reserves are submitted in chunks of doubling size, so that a long
+//!   pipeline is not skipped and resubmitted for every job.
+//! - Requests after a large kick wait for its last chunk.
+//!
+//! `use`, `watch` and `ignore` change the session as soon as they are started, so each records an [`Undo`] in case it
+//! is requeued.
+
 mod claims;
 mod commands;
 mod drain;
@@ -30,115 +47,120 @@ use crate::{
 use kick::KickProgress;
 pub(crate) use undelivered::RevokeOutcome;
 
-/// One client of this node, and the calls that it has not been answered yet.
-///
-/// A call's life: `Held` (not submitted) → `Submitted` in a batch → perhaps `Parked` → `Answered`.
-/// What is `Held` is always a suffix. Source: design 5 and 6.
+/// One session of this node, and its unanswered requests. See design 5 and 6.
 pub(crate) struct SessionState {
     pub(crate) id: ConnectionId,
     pub(crate) reply_queue: Arc<ReplyQueue>,
     pub(crate) slots: VecDeque<Slot>,
-    /// The number of the first slot.
+    /// The number of the first slot. Unlike its index, a slot's number does not change when earlier slots are removed.
     first_slot_number: u64,
-    /// How many slots at the end are held.
+    /// The number of slots at the end of the pipeline that are queued.
     queued: usize,
-    /// Bytes of held slots.
+    /// The estimated size of the queued requests.
     queued_bytes: usize,
     pub(crate) used: TubeName,
     pub(crate) watched: Vec<TubeName>,
     pub(crate) is_producer: bool,
     pub(crate) is_worker: bool,
-    /// The client shut its sending side.
+    /// The client has half-closed, or the session is closing. Reserves no longer block.
     pub(crate) has_hung_up: bool,
-    /// Its node is on its way out.
+    /// The node closes the session once its requests are answered, and accepts no new ones.
     pub(crate) closing: bool,
-    /// Its input is used up: the connection ends when everything is answered.
+    /// The client has sent its last request. The session ends once all requests are answered.
     pub(crate) input_ended: bool,
-    /// An EndWait is on its way.
+    /// A command that cancels the blocked reserve is submitted and not yet applied.
     pub(crate) cancel_pending: bool,
-    /// Whether the machine may know this session: then it has to be told of its end.
+    /// The state machine may have a record of this session, so ending it requires a `CloseSession` command.
     pub(crate) is_replicated: bool,
-    /// Whether the machine has been told who this worker is.
+    /// Whether the worker's protocol and address have been submitted to the state machine.
     identified: bool,
-    /// Submitted reserves whose fate is open and that may park.
+    /// The number of submitted reserves and pulls that may block and are not applied yet.
     inflight_reserves: usize,
-    /// Parked reserves: one, but for a moment more, when a wait ends inside the batch that the
-    /// next one begins in.
+    /// The number of blocked reserves. It exceeds one only while an entry is processed that ends one wait and begins
+    /// the next.
     blocked_reserves: usize,
-    /// Submitted claims whose outcome is not known yet.
+    /// The number of submitted claims that are not applied yet.
     inflight_claims: usize,
-    /// The jobs that the session has reserved, according to its answers.
+    /// The jobs that the session has reserved, according to its replies. A command for any other job is submitted as a
+    /// claim.
     reserved_jobs: BTreeSet<JobId>,
-    /// While the node drains: the time of the latest command or answer. The session receives no jobs if this is set.
+    /// During a drain, the time of the latest request or reply. Reserves are refused while this is set.
     pub(crate) quiet_since: Option<Instant>,
-    /// The batch of the first claim, or of the first reserve that may be parked. Nothing of a later one may be sent.
+    /// The batch of the first pending claim, or of the first reserve that may block. While this is set, the session's
+    /// requests may join only that batch.
     blocking_batch: Option<u64>,
-    /// Jobs that it was given when it had shut its sending side, and was not told of.
+    /// The jobs that were reserved for the session after its client hung up, and were not reported to it.
     undelivered_jobs: Vec<JobId>,
-    /// How many reserves may be submitted together.
+    /// The limit for `inflight_reserves`. It drops to one when a reserve blocks, and doubles when a whole chunk
+    /// completes without blocking.
     reserve_chunk_size: usize,
-    /// A kick in portions is under way: what stands behind it waits for its end.
+    /// A chunk of a large kick is submitted and not yet applied. Later requests must wait.
     kick_inflight: bool,
-    /// Answers on their way to the line.
+    /// The replies that have left their slots and are not in the reply queue yet.
     ready_replies: Vec<SessionReply>,
-    /// Whether this connection wants [`Self::pump`] after the events of an entry.
+    /// Whether the session is on the table's list of sessions to drive after the current entry.
     pub(crate) dirty: bool,
     pub(crate) kind: SessionKind,
-    /// The tubes that it is interested in although they are not its own [`Self::used`] and
-    /// [`Self::watched`]: it is in touch with several groups.
+    /// The tube references that a router has added for its client. Routed and remote sessions have these instead of
+    /// [`Self::used`] and [`Self::watched`].
     pub(crate) routed_tube_refs: Vec<(TubeName, TubeRefKind)>,
 }
 
-/// Whose session it is.
+/// The kind of client that a session serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum SessionKind {
-    /// A client of this node that knows no other group.
+    /// A beanstalkd connection to this node, in a cluster without a routing table.
     Beanstalk,
-    /// The part at home of a client of this node that does.
+    /// The session in this node's own Raft group of a local beanstalkd connection that has a router.
     Routed,
-    /// A part of a client of a node of another group.
+    /// The session of a client that is connected to a node of another Raft group.
     Remote,
-    /// Who has no connection of beanstalkd's protocol.
+    /// An HTTP, SQS or webhook client.
     Api,
 }
 
 impl SessionKind {
-    /// Whether it counts as a connection of this node.
+    /// Returns whether the session counts as a beanstalkd connection of this node.
     pub(crate) fn is_client_connection(self) -> bool {
         matches!(self, Self::Beanstalk | Self::Routed)
     }
 }
 
+/// One unanswered request.
 pub(crate) struct Slot {
     pub(crate) request: SessionRequest,
     pub(crate) state: RequestState,
-    /// When it could first be submitted: what it may wait for a leader counts from here.
+    /// When the request's commit timeout started, which is when it could first be submitted.
     pub(crate) waiting_since: Option<Instant>,
+    /// Keeps a requeued request from being counted twice.
     stats_recorded: bool,
-    /// Submitted as a reserve that may park: counted in [`Connection::reserves`].
+    /// The request is a submitted reserve that may block, and is counted in [`SessionState::inflight_reserves`].
     may_block: bool,
-    /// Submitted as a claim: counted in [`Connection::claims`].
+    /// The request is a submitted claim, and is counted in [`SessionState::inflight_claims`].
     is_claim: bool,
     /// The session that had the job when the claim was applied.
     pub(crate) holder: Option<SessionId>,
     undo: Option<Undo>,
-    /// How far a kick is that is carried out in portions.
+    /// Used only by a kick that runs in chunks.
     kick_progress: KickProgress,
 }
 
 pub(crate) enum RequestState {
+    /// Not started yet, or requeued after it was skipped or withdrawn.
     Queued,
-    Submitted {
-        batch: u64,
-    },
+    /// Waiting for the batch with this ID to be applied.
+    Submitted { batch: u64 },
+    /// A reserve or pull that is waiting for a job in the state machine.
     Blocked,
+    /// Waiting for a read. Only the first slot can be in this state.
     Reading,
-    /// A job is reserved for it, and the client may not be told yet.
+    /// The reply delivers a job, and is withheld until the node's delivery lease covers the given one.
     AwaitingLease(SessionReply, DeliveryLease),
+    /// The reply is known. It is sent after the replies of all earlier slots.
     Done(SessionReply),
 }
 
-/// How to take back what a call changed in its connection when it was submitted.
+/// What is needed to revert a request's change to the session's tubes.
 #[derive(Clone, Debug, Hash)]
 enum Undo {
     Use { previous: TubeName },
@@ -147,7 +169,7 @@ enum Undo {
     TubeRef,
 }
 
-/// What [`Connection::pump`] works with.
+/// The parts of the session table that [`SessionState::drive`] uses.
 pub(crate) struct DriveContext<'a> {
     pub(crate) outbound: &'a mut Outbound,
     pub(crate) counters: &'a mut Counters,
@@ -155,11 +177,11 @@ pub(crate) struct DriveContext<'a> {
     pub(crate) drain_mode: bool,
     pub(crate) puts_refused: bool,
     pub(crate) now: Instant,
-    /// What could first be submitted before this is not submitted any more but told so.
+    /// Requests that have been waiting since this time or longer fail instead of being submitted.
     pub(crate) timeout_cutoff: Option<Instant>,
 }
 
-/// What a connection comes to.
+/// Whether a session continues after it was driven.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DriveOutcome {
     Continue,
@@ -217,29 +239,30 @@ impl SessionState {
         });
     }
 
-    /// The place of the slot of that number, if it is not answered and gone.
+    /// Converts a slot number to an index into `slots`. Returns `None` if the slot has been answered and removed.
     pub(crate) fn slot_index(&self, number: u64) -> Option<usize> {
         let index = usize::try_from(number.checked_sub(self.first_slot_number)?).ok()?;
         (index < self.slots.len()).then_some(index)
     }
 
-    /// Bytes that are held back, if any call is.
+    /// Returns the estimated size of the queued requests.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
 
-    /// Whether a reserve of this session is or may come to be parked.
+    /// Returns whether a reserve of this session is blocked, or is in flight and may block.
     pub(crate) fn may_be_blocked(&self) -> bool {
         self.inflight_reserves + self.blocked_reserves > 0
     }
 
-    /// Whether nothing is owed to the client but the end of a wait.
+    /// Returns whether closing the session now would lose no reply, except that of a blocked or aborted reserve and the
+    /// requests after it.
     pub(crate) fn can_close(&self) -> bool {
         self.slots.is_empty() || self.blocked_reserves > 0 || self.is_wait_aborted()
     }
 
-    /// Whether the next answer is that of a wait that this node ended because it leaves. Its time is
-    /// not up, so nobody may be told that; the connection is closed instead.
+    /// Returns whether the next reply is a `TIMED_OUT` for a blocking reserve in a session that is closing. The node
+    /// may have canceled that reserve early, so it closes the connection instead of sending a false timeout.
     fn is_wait_aborted(&self) -> bool {
         self.closing
             && self.slots.front().is_some_and(|slot| {
@@ -251,12 +274,13 @@ impl SessionState {
             })
     }
 
-    /// Whether a barrier is at work: it is always the first slot.
+    /// Returns whether the session is waiting for a read, which is always in the first slot.
     pub(crate) fn is_reading(&self) -> bool {
         matches!(self.slots.front(), Some(slot) if matches!(slot.state, RequestState::Reading))
     }
 
-    /// A TubeRef that a `use` or `watch` waited for is applied.
+    /// Completes the `use` or `watch` at `index`, whose tube reference was applied. If the state machine rejected the
+    /// reference, the request is undone and fails.
     pub(crate) fn on_tube_ref_applied(
         &mut self,
         index: usize,
@@ -288,7 +312,7 @@ impl SessionState {
         slot.state = RequestState::Done(reply);
     }
 
-    /// The log has answered a call.
+    /// Stores the state machine's reply to the request at `index`.
     pub(crate) fn complete(&mut self, index: usize, reply: SessionReply) {
         let slot = &mut self.slots[index];
         if matches!(slot.state, RequestState::Blocked) {
@@ -296,12 +320,12 @@ impl SessionState {
         } else if std::mem::replace(&mut slot.may_block, false) {
             self.inflight_reserves = self.inflight_reserves.saturating_sub(1);
             if self.inflight_reserves + self.blocked_reserves == 0 {
-                // The whole portion found jobs: a larger one may come next.
+                // No reserve of this chunk blocked, so the next chunk may be larger.
                 self.reserve_chunk_size = self.reserve_chunk_size.saturating_mul(2);
             }
         }
         if let SessionReply::Reserved { job, .. } = &reply {
-            // It may have had it before, and not known.
+            // The job may have been reserved for this session before without being reported. This time it is reported.
             self.undelivered_jobs
                 .retain(|undelivered| undelivered != job);
         }
@@ -311,7 +335,7 @@ impl SessionState {
         self.update_blocking_batch();
     }
 
-    /// A reserve waits in the machine now.
+    /// Records that the reserve at `index` has blocked in the state machine.
     pub(crate) fn on_blocked(&mut self, index: usize) {
         let slot = &mut self.slots[index];
         slot.state = RequestState::Blocked;
@@ -322,8 +346,8 @@ impl SessionState {
         self.reserve_chunk_size = 1;
     }
 
-    /// The machine skipped a call behind a parked reserve, so it did all later ones. They do not
-    /// age while they are held back.
+    /// Requeues the request at `index` and all later ones, because the state machine skipped them. Their commit
+    /// timeouts restart when they are submitted again.
     pub(crate) fn on_skipped(&mut self, index: usize, outbound: &mut Outbound) {
         self.requeue_from(index, outbound);
         for slot in self.slots.iter_mut().skip(index) {
@@ -332,13 +356,14 @@ impl SessionState {
         self.reserve_chunk_size = 1;
     }
 
-    /// Where the reserve is that has been parked longest.
+    /// Returns the index of the oldest blocked reserve.
     pub(crate) fn first_blocked_index(&self) -> Option<usize> {
         self.slots
             .iter()
             .position(|slot| matches!(slot.state, RequestState::Blocked))
     }
 
+    /// Clears `blocking_batch` once no reserve can be blocked and no claim is in flight.
     fn update_blocking_batch(&mut self) {
         if !self.may_be_blocked() && self.inflight_claims == 0 {
             self.blocking_batch = None;
@@ -351,7 +376,7 @@ impl SessionState {
         }
     }
 
-    /// Moves the answered calls at the front on their way out.
+    /// Moves the replies at the front of the pipeline to `ready_replies`. It stops at an aborted or refused reserve.
     pub(crate) fn collect_replies(&mut self) {
         while !self.is_wait_aborted()
             && self.refused_reserve().is_none()
@@ -374,7 +399,7 @@ impl SessionState {
         }
     }
 
-    /// Hands what is ready to the line; whether somebody has to deliver it.
+    /// Moves `ready_replies` to the reply queue. Returns true if the caller must arrange their delivery.
     pub(crate) fn enqueue_replies(&mut self) -> bool {
         if self.ready_replies.is_empty() {
             return false;
@@ -387,13 +412,14 @@ impl SessionState {
         must_deliver
     }
 
-    /// Tells a half-closed session's wait, if there may be one, that it is over.
+    /// Keeps later reserves from blocking, and cancels the one that may be blocked.
     pub(crate) fn on_hang_up(&mut self, outbound: &mut Outbound) {
         self.has_hung_up = true;
         self.cancel_wait(outbound);
     }
 
-    /// What comes behind that wait does not begin another.
+    /// Sets the timeout of the queued and submitted routed reserves to zero, so that they do not block when they are
+    /// next submitted.
     pub(crate) fn zero_reserve_timeouts(&mut self) {
         for slot in &mut self.slots {
             if matches!(
@@ -407,7 +433,7 @@ impl SessionState {
         }
     }
 
-    /// Ends the wait, if there may be one.
+    /// Submits a command that ends the blocked reserve, if there may be one and no such command is pending.
     pub(crate) fn cancel_wait(&mut self, outbound: &mut Outbound) {
         if self.may_be_blocked() && !std::mem::replace(&mut self.cancel_pending, true) {
             let pending = PendingItem::CancelReserve(self.id);

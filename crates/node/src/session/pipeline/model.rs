@@ -1,3 +1,5 @@
+//! Model checker support for [`SessionState`].
+
 use std::{
     hash::{Hash, Hasher},
     mem::discriminant,
@@ -15,7 +17,7 @@ use crate::{
 };
 
 impl SessionState {
-    /// The same connection with another way out. Nothing may be on its way on the line.
+    /// Copies the session, giving it another reply queue. Replies that have already left their slots are not copied.
     pub(crate) fn fork(&self, reply_queue: Arc<ReplyQueue>) -> Self {
         Self {
             id: self.id,
@@ -50,7 +52,7 @@ impl SessionState {
         }
     }
 
-    /// Everything that decides what happens next.
+    /// Hashes the state that determines the session's behavior in the model.
     pub(crate) fn fingerprint(&self, batches: &BatchQueue, start: Instant, hash: &mut impl Hasher) {
         (self.id, self.first_slot_number, self.queued).hash(hash);
         (&self.used, &self.watched).hash(hash);
@@ -72,7 +74,8 @@ impl SessionState {
         (&self.undelivered_jobs, &self.reserved_jobs).hash(hash);
         self.blocking_batch.map(|id| batches.age_of(id)).hash(hash);
         for slot in &self.slots {
-            // Which it is follows from its number: a client of a world follows its script.
+            // The kind of request is enough. Simulated clients follow a script, so the slot number determines the
+            // arguments.
             match &slot.request {
                 SessionRequest::Beanstalk(request) => discriminant(request).hash(hash),
                 SessionRequest::Invalid { error, .. } => discriminant(error).hash(hash),
@@ -98,13 +101,13 @@ impl SessionState {
         }
     }
 
-    /// Breaks a rule: nothing is held back behind a reserve that may be parked.
+    /// Breaks the design on purpose: lets requests join later batches while a reserve may be blocked.
     pub(crate) fn clear_blocking_batch(&mut self) {
         self.blocking_batch = None;
         self.reserve_chunk_size = usize::MAX;
     }
 
-    /// Slots that wait for a batch or in the machine: places by number.
+    /// Records that the submitted request with this slot number is now in the batch `batch_id`.
     pub(crate) fn move_to_batch(&mut self, slot: u64, batch_id: u64) {
         if let Some(index) = self.slot_index(slot)
             && let RequestState::Submitted {
@@ -115,8 +118,7 @@ impl SessionState {
         }
     }
 
-    /// Whether it waits for nothing but the end of a wait: the front slot is parked, and behind it
-    /// nothing is under way. `None` if nothing is unanswered.
+    /// Returns whether the first slot is blocked and no later request is in progress, or `None` if there are no slots.
     pub(crate) fn is_only_blocked(&self) -> Option<bool> {
         let mut states = self.slots.iter().map(|slot| &slot.state);
         let front = states.next()?;
@@ -153,7 +155,7 @@ impl Slot {
     }
 }
 
-/// The same answer; a body, which the model does not look at, is an empty one.
+/// Clones a reply. Bodies are replaced by empty ones, because the model does not read them.
 fn clone_reply(reply: &SessionReply) -> SessionReply {
     let body = || PinnedBody::from_bytes(Bytes::new());
     match reply {
@@ -189,7 +191,7 @@ fn clone_reply(reply: &SessionReply) -> SessionReply {
         SessionReply::Tubes(tubes) => SessionReply::Tubes(tubes.clone()),
         SessionReply::Invalid(error) => SessionReply::Invalid(*error),
         SessionReply::Managed(managed) => SessionReply::Managed(managed.clone()),
-        // The clients of a world know no queues.
+        // The model has no managed queues.
         SessionReply::Pulled(_) => SessionReply::Pulled(Vec::new()),
     }
 }

@@ -1,4 +1,8 @@
-//! What becomes of jobs that a client was not, or not yet, told of.
+//! Handles reservations that a session's client has not received (ADR 0008).
+//!
+//! A reply is withheld while the node's delivery lease does not cover it, and a job that arrives after the client hung
+//! up is not reported at all. If the leader revokes a withheld reservation, the reserve is submitted again. When the
+//! session ends, the state machine releases the unreported jobs without counting a delivery.
 
 use std::time::Instant;
 
@@ -15,18 +19,19 @@ use crate::{
     },
 };
 
-/// What is to be done when the log has taken a job back.
+/// What a session must do after one of its reservations was revoked or taken over.
 pub(crate) enum RevokeOutcome {
-    /// The client does not wait for it.
+    /// No withheld reply contains the job.
     Unaffected,
-    /// The reserve is held again, and goes on with the next [`Connection::pump`].
+    /// The reserve is queued again, and the next [`SessionState::drive`] submits it.
     Requeued,
-    /// More stands behind the reserve than can be put in order again: the session has to end.
+    /// Other requests of the session were started, so the reserve cannot be repeated in order. The session must be
+    /// closed.
     MustClose,
 }
 
 impl SessionState {
-    /// The answer of this slot may not be told before there is such a lease.
+    /// Withholds the reply at `index` until the node's delivery lease covers `lease`.
     pub(crate) fn withhold(&mut self, index: usize, lease: DeliveryLease) {
         let state = &mut self.slots[index].state;
         if let RequestState::Done(reply) = std::mem::replace(state, RequestState::Reading) {
@@ -34,7 +39,7 @@ impl SessionState {
         }
     }
 
-    /// Lets go of what may be told now; whether anything is left.
+    /// Releases the withheld replies that the delivery lease now covers. Returns whether any remain withheld.
     pub(crate) fn release_withheld(&mut self, delivery: &DeliveryState) -> bool {
         let mut still_withheld = false;
         for slot in &mut self.slots {
@@ -52,7 +57,7 @@ impl SessionState {
         still_withheld
     }
 
-    /// The queue of a lease that the client has not been told of yet. A session has one pull at a time.
+    /// Returns the queue of the leased messages in a withheld reply, if there is one. A session has one pull at a time.
     pub(crate) fn withheld_lease_queue(&self) -> Option<TubeName> {
         self.slots.iter().find_map(|slot| {
             let RequestState::AwaitingLease(SessionReply::Pulled(pulled), _) = &slot.state else {
@@ -64,14 +69,14 @@ impl SessionState {
         })
     }
 
-    /// The client has shut its sending side, and was given a job after that: nobody is told, for most
-    /// often nobody is there.
+    /// Replies `TIMED_OUT` to a blocked reserve that got `job` after its client hung up. Such a client has usually
+    /// gone, so the job is released as undelivered when the session ends.
     pub(crate) fn on_job_after_hang_up(&mut self, index: usize, job: JobId) {
         self.undelivered_jobs.push(job);
         self.complete(index, SessionReply::TimedOut);
     }
 
-    /// What the client was not told of, if it leaves now.
+    /// Returns the reservations that the client will not have received if the session ends now.
     pub(crate) fn undelivered(&self, delivery: &DeliveryState) -> UndeliveredJobs {
         let withheld = self.slots.iter().flat_map(|slot| match &slot.state {
             RequestState::AwaitingLease(reply, _) => delivered_jobs(reply),
@@ -85,8 +90,8 @@ impl SessionState {
         }
     }
 
-    /// A job that this client was not told of has gone to others, or will: what it asked for is asked
-    /// again.
+    /// Handles the loss of the reservation of `job`. If its reply is still withheld, the reserve is requeued where
+    /// possible, with the remainder of its timeout.
     pub(crate) fn on_reservation_revoked(
         &mut self,
         job: JobId,
@@ -130,7 +135,7 @@ impl SessionState {
     }
 }
 
-/// The jobs that an answer hands out.
+/// Returns the jobs or messages that a reply delivers.
 fn delivered_jobs(reply: &SessionReply) -> Vec<JobId> {
     match reply {
         SessionReply::Reserved { job, .. } => vec![*job],

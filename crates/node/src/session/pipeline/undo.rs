@@ -1,4 +1,5 @@
-//! Taking calls back that were submitted: behind a wait, or when no leader came in time.
+//! Requeues requests that the state machine skipped or that were withdrawn, and reverts their changes to the session's
+//! tubes.
 
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::Request;
@@ -10,7 +11,7 @@ use crate::{
 };
 
 impl SessionState {
-    /// Takes everything from `place` on back to held, and undoes what it did to the session.
+    /// Requeues the request at `index` and all later ones. Their changes to the session are undone in reverse order.
     pub(crate) fn requeue_from(&mut self, index: usize, outbound: &mut Outbound) {
         let first_queued = self.slots.len() - self.queued;
         for index in (index..first_queued).rev() {
@@ -21,7 +22,7 @@ impl SessionState {
                 self.inflight_reserves = self.inflight_reserves.saturating_sub(1);
             }
             if matches!(slot.request.as_beanstalk(), Some(Request::Kick { .. })) {
-                // It is the last that is not held, if it is one in portions.
+                // No request is started after a kick chunk, so a chunk in flight can only belong to this kick.
                 self.kick_inflight = false;
             }
             slot.state = RequestState::Queued;
@@ -36,7 +37,7 @@ impl SessionState {
         match slot.undo.take() {
             None => {}
             Some(Undo::Use { previous }) => {
-                // Something later may have changed it again; then that stays.
+                // If a later `use` has changed the tube again, that change stays.
                 if let SessionRequest::Beanstalk(Request::Use(tube)) = &slot.request
                     && self.used == *tube
                 {
@@ -73,7 +74,7 @@ impl SessionState {
 }
 
 impl SessionState {
-    /// Ends an interest that had begun, or the other way round.
+    /// Removes the reference that `change` added, or restores the one that it removed.
     fn undo_tube_ref_change(&mut self, change: &TubeRefChange, outbound: &mut Outbound) {
         let kind = TubeRefKind::from_change(change);
         if change.is_add {
@@ -84,7 +85,7 @@ impl SessionState {
         }
     }
 
-    /// Whether there was any.
+    /// Removes one of the references that a router added, and returns whether it existed.
     pub(super) fn remove_tube_ref(
         &mut self,
         tube: &TubeName,

@@ -1,4 +1,4 @@
-//! Who is told of a job, and when a departure is known.
+//! Tests of delivery leases, revoked reservations and the delayed close after `quit`.
 
 use bytes::Bytes;
 use trellis_queue::{
@@ -12,14 +12,14 @@ use super::{COMMIT_TIMEOUT, Client, POLL, RESERVE, SessionFixture, put};
 use crate::{SessionRequest, session::DeliveryLease};
 
 impl SessionFixture {
-    /// At the newest level. Nobody has said yet that it hears this node.
+    /// Creates a node at the newest feature level. It has no delivery lease yet.
     fn with_delivery_leases() -> Self {
         let mut fixture = Self::new();
         fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL)));
         fixture
     }
 
-    /// The leader hears this node now, and goes on doing so for a while.
+    /// Extends the node's delivery lease to 750 ms from now, as a ping would.
     fn renew_lease(&mut self) {
         let lease = DeliveryLease {
             term: 1,
@@ -30,7 +30,7 @@ impl SessionFixture {
         self.run_effects();
     }
 
-    /// The leader suspends this node and takes back what it was given so long ago or less.
+    /// Suspends the node, and revokes the reservations made in the last `ms` milliseconds.
     fn suspend_and_revoke(&mut self, ms: u64) {
         let incarnation = Self::incarnation(1);
         let after = Timestamp(self.cluster_time_ms - ms);
@@ -82,7 +82,7 @@ fn a_revoked_reserve_is_resubmitted_with_its_remaining_timeout() {
     fixture.commit_all();
     fixture.suspend_and_revoke(1_000);
     assert_eq!((ann.take_replies().len(), fixture.reserve_count(1)), (0, 0));
-    // Passed over: somebody else may have the job now.
+    // The resubmitted reserve gets no job while the node is suspended.
     fixture.commit_all();
     fixture.advance(2_900);
     fixture.tick();
@@ -97,7 +97,7 @@ fn a_revoked_reserve_is_resubmitted_with_its_remaining_timeout() {
     );
 }
 
-/// What stands behind the reserve may have been carried out: it can't be asked again in its place.
+/// The commands after the reserve may have run, so the reserve cannot be repeated in order.
 #[test]
 fn revoking_a_pipelined_reserve_closes_the_session() {
     let mut fixture = SessionFixture::with_delivery_leases();
@@ -124,7 +124,7 @@ fn a_job_assigned_to_a_disconnected_worker_uses_no_attempt() {
         let (ann, bob) = (fixture.connect(), fixture.connect());
         fixture.send(&ann, [RESERVE]);
         fixture.commit_all();
-        // The put is on its way already.
+        // The put is already in flight when the worker disconnects.
         fixture.send(&bob, [put("x")]);
         fixture.send_batches();
         end_connection(&mut fixture, &ann);
@@ -138,7 +138,7 @@ fn a_job_assigned_to_a_disconnected_worker_uses_no_attempt() {
     }
 }
 
-/// Whoever polls after somebody has left must find what that one held, through whatever node.
+/// A client that polls any node after the connection has closed must find the released jobs.
 #[test]
 fn quit_closes_the_connection_after_its_jobs_are_released() {
     let mut fixture = SessionFixture::with_delivery_leases();
@@ -175,7 +175,7 @@ fn quit_waits_no_longer_than_the_commit_timeout() {
     assert_eq!(ann.take_replies(), ["closed: Quit"]);
 }
 
-/// Webhooks, and workers on WebSockets.
+/// Webhooks and WebSocket workers receive messages through pulls like this one.
 #[test]
 fn pulled_messages_are_withheld_and_revoked_like_jobs() {
     let mut fixture = SessionFixture::with_delivery_leases();
@@ -236,7 +236,7 @@ fn pulled_messages_are_withheld_and_revoked_like_jobs() {
     assert_eq!(fixture.reserve_count(1), 1);
 }
 
-/// A queue with one message, and a pull that the leader has received but not committed.
+/// Creates a queue with one message, and a pull that the leader has received but not committed.
 fn pull_in_flight(lease: bool) -> (SessionFixture, Client) {
     let mut fixture = SessionFixture::with_delivery_leases();
     let client = fixture.connect();
@@ -271,7 +271,7 @@ fn pull_in_flight(lease: bool) -> (SessionFixture, Client) {
 
 #[test]
 fn a_lease_that_commits_after_its_request_timed_out_is_an_incident() {
-    // Without a lease, closing the session returns the message.
+    // Without a message lease, closing the session returns the message to its queue.
     for lease in [true, false] {
         let (mut fixture, _) = pull_in_flight(lease);
         fixture.advance(COMMIT_TIMEOUT.as_millis() as u64);

@@ -1,4 +1,4 @@
-//! A draining node lets its clients finish.
+//! Tests that a draining node lets its clients finish their jobs.
 
 use trellis_types::{JobId, SessionId};
 use trellis_wire::beanstalk::Request;
@@ -6,7 +6,7 @@ use trellis_wire::beanstalk::Request;
 use super::{POLL, RESERVE, SessionFixture, put};
 
 impl SessionFixture {
-    /// Lets time pass in a drain. Returns whether the drain has to wait for a session.
+    /// Runs a drain for `ms` milliseconds. Returns whether it must still wait for a session.
     fn drain_for(&mut self, ms: u64) -> bool {
         self.table.begin_drain(self.now);
         let mut must_wait = false;

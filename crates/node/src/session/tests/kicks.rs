@@ -1,10 +1,9 @@
-//! Kicks that are too large for one entry.
+//! Tests of kicks that are too large for one log entry.
 
 use trellis_types::{Seconds, limits};
 
 use super::*;
 
-/// There are `count` delayed jobs.
 fn put_delayed_jobs(fixture: &mut SessionFixture, count: u32) {
     let bob = fixture.connect();
     fixture.send(
@@ -28,7 +27,7 @@ fn a_large_kick_runs_in_chunks_and_gets_one_reply() {
     let ann = fixture.connect();
     let (kick, puts) = (Request::Kick { bound: 9_999_999 }, [put("a"), put("b")]);
     fixture.send(&ann, [kick].into_iter().chain(puts));
-    // One for the buried, of which there are none, and three for the delayed ones.
+    // The first chunk finds no buried jobs, and the other three kick the delayed ones.
     for chunk in 0..4 {
         assert_eq!(fixture.send_batches(), 1, "chunk {chunk}");
         assert_eq!(ann.take_replies(), [""; 0], "chunk {chunk}");
@@ -37,7 +36,7 @@ fn a_large_kick_runs_in_chunks_and_gets_one_reply() {
             0,
             "chunks are sent one at a time, and later commands wait"
         );
-        // Others have their turn.
+        // Another client's command runs between two chunks.
         let bob = fixture.connect();
         fixture.send(&bob, [put("his")]);
         fixture.send_batches();
@@ -86,7 +85,7 @@ fn a_large_kick_that_times_out_reports_its_progress() {
     assert_eq!(ann.take_replies().len(), 1);
 }
 
-/// A drain cut it off without a word, although jobs were moved.
+/// Jobs have already been moved, so the client must get a reply before the connection closes.
 #[test]
 fn a_large_kick_reports_its_progress_at_shutdown() {
     let mut fixture = SessionFixture::new();
@@ -114,13 +113,13 @@ fn a_large_kick_is_throttled_while_other_clients_are_active() {
     let (ann, bob) = (fixture.connect(), fixture.connect());
     let bound = 3 * limits::KICK_CHUNK_JOBS - 5;
     fixture.send(&ann, [Request::Kick { bound }]);
-    // Bob is heard of behind the first portion, which looks for buried jobs.
+    // Bob's put is applied after the first chunk, which looks for buried jobs.
     fixture.send_batches();
     fixture.send(&bob, [put("his")]);
     fixture.send_batches();
     fixture.commit();
     assert_eq!(fixture.send_batches(), 1);
-    // So long the second one was on its way.
+    // The second chunk takes 4 ms, so the kick then pauses for 12 ms.
     fixture.advance(4);
     fixture.commit();
     assert_eq!(fixture.send_batches(), 0, "the kick is throttled");
@@ -128,7 +127,7 @@ fn a_large_kick_is_throttled_while_other_clients_are_active() {
     assert_eq!(fixture.send_batches(), 0);
     fixture.advance(1);
     assert_eq!(fixture.send_batches(), 1);
-    // Bob has gone home.
+    // After 600 ms, Bob's put no longer counts as recent activity.
     fixture.advance(600);
     fixture.commit();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Stories of sessions: an origin, the real machine, a wound clock, and no task.
+//! Tests of the session table against the real state machine, with a manual clock and no tasks.
 
 mod delivery_leases;
 mod drain;
@@ -30,20 +30,20 @@ use crate::{Budget, CloseReason, ReplyQueue, ReplySink, SessionReply, SessionReq
 
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One node, one cluster whose log is whatever the story hands it.
+/// One node's session table and state machine. The test acts as the leader and decides what enters the log.
 pub(crate) struct SessionFixture {
     pub(crate) table: SessionTable,
     pub(crate) machine: Machine,
     pub(crate) now: Instant,
     pub(crate) cluster_time_ms: u64,
-    /// Handed to the leader and not committed.
+    /// The batches that were sent to the leader and are not committed yet.
     pub(super) uncommitted: Vec<Bytes>,
-    /// Commands that came into the log, `TubeRef`s included.
+    /// The number of commands in committed batches, including internal ones such as tube references.
     pub(super) logged_commands: usize,
     pub(super) reads: Vec<PendingRead>,
 }
 
-/// A client: what it has heard and not yet told the story.
+/// A test client, which records its replies as text.
 #[derive(Clone)]
 pub(super) struct Client {
     pub(super) id: ConnectionId,
@@ -110,12 +110,12 @@ pub(super) const RESERVE: Request = Request::Reserve;
 pub(super) const POLL: Request = Request::ReserveWithTimeout(Seconds(0));
 
 impl SessionFixture {
-    /// An origin of node 1 that is open.
+    /// Creates node 1 with an open incarnation.
     pub(crate) fn new() -> Self {
         let mut fixture = Self {
             table: SessionTable::new(Arc::new(Budget::default()), COMMIT_TIMEOUT, 100),
             machine: Machine::new(),
-            // Far enough from the beginning of this process' time.
+            // The offset ensures that subtracting a timeout from `now` cannot underflow.
             now: Instant::now() + Duration::from_secs(1_000),
             cluster_time_ms: 1_000,
             uncommitted: Vec::new(),
@@ -133,7 +133,7 @@ impl SessionFixture {
         }
     }
 
-    /// The node wants to open an origin, and the leader does it.
+    /// Starts an incarnation, and applies the leader's command that opens it.
     pub(super) fn open_incarnation(&mut self, epoch: u64) {
         self.table.begin_opening(Self::incarnation(epoch));
         self.apply_leader_command(LeaderCommand::OpenIncarnation(Self::incarnation(epoch)));
@@ -143,7 +143,6 @@ impl SessionFixture {
         self.apply(EntryContent::Leader(vec![command]));
     }
 
-    /// A client arrives.
     pub(super) fn connect(&mut self) -> Client {
         let received = Arc::new(Mutex::new(Vec::new()));
         let reply_queue = ReplyQueue::new(Arc::new(RecordingSink(received.clone())));
@@ -158,7 +157,7 @@ impl SessionFixture {
         }
     }
 
-    /// A client sends some commands in one go.
+    /// Submits requests from a client in one call, as if they had arrived in one read.
     pub(super) fn send(
         &mut self,
         client: &Client,
@@ -179,7 +178,7 @@ impl SessionFixture {
         self.run_effects();
     }
 
-    /// Time passes, and nothing else.
+    /// Advances both clocks by `ms` and runs the table's timers. Nothing is sent or committed.
     pub(crate) fn advance(&mut self, ms: u64) {
         self.now += Duration::from_millis(ms);
         self.cluster_time_ms += ms;
@@ -188,7 +187,7 @@ impl SessionFixture {
         self.run_effects();
     }
 
-    /// Batches go to the leader, as many as may be in flight.
+    /// Sends all batches that may be sent now, and returns their number.
     pub(super) fn send_batches(&mut self) -> usize {
         let before = self.uncommitted.len();
         if let super::Phase::Open(incarnation) = self.table.phase() {
@@ -199,7 +198,7 @@ impl SessionFixture {
         self.uncommitted.len() - before
     }
 
-    /// What the leader has comes into the log as one entry, and is applied.
+    /// Commits the sent batches as one entry, and applies it.
     pub(super) fn commit(&mut self) {
         let batches = self
             .uncommitted
@@ -210,7 +209,7 @@ impl SessionFixture {
         self.apply(EntryContent::Batches(batches));
     }
 
-    /// Everything that can go through the log goes through it.
+    /// Sends and commits batches until none is left, then fires the timers that are due.
     pub(crate) fn commit_all(&mut self) {
         while self.send_batches() > 0 || !self.uncommitted.is_empty() {
             self.commit();
@@ -218,7 +217,7 @@ impl SessionFixture {
         self.tick();
     }
 
-    /// Cluster time moves in the log.
+    /// Applies ticks until no timer of the state machine is due.
     pub(super) fn tick(&mut self) {
         while self
             .machine
@@ -247,7 +246,7 @@ impl SessionFixture {
         self.run_effects();
     }
 
-    /// Reads are made from the machine as it is.
+    /// Serves the pending reads from the current state, without a read index.
     pub(crate) fn serve_reads(&mut self) {
         for read in std::mem::take(&mut self.reads) {
             let reply = match &read.query {
@@ -284,7 +283,7 @@ impl SessionFixture {
         self.run_effects();
     }
 
-    /// What follows from anything is done: lines are delivered, reads are kept for later.
+    /// Delivers the queued replies, and stores new reads for [`Self::serve_reads`].
     pub(crate) fn run_effects(&mut self) {
         let effects = self.table.take_effects();
         for reply_queue in effects.reply_queues {
@@ -295,7 +294,7 @@ impl SessionFixture {
 }
 
 impl Client {
-    /// What it has heard since it was last asked.
+    /// Returns the replies received since the last call.
     pub(super) fn take_replies(&self) -> Vec<String> {
         std::mem::take(&mut self.received.lock())
     }

@@ -1,3 +1,5 @@
+//! Tests of pipelined requests: ordering, blocked reserves, half-closes, reads and backpressure.
+
 use trellis_types::{JobId, Seconds, limits};
 
 use super::*;
@@ -39,7 +41,7 @@ fn later_commands_are_skipped_even_if_the_wait_ends_in_the_same_batch() {
     let mut fixture = SessionFixture::new();
     let (ann, bob) = (fixture.connect(), fixture.connect());
     fixture.send(&ann, [RESERVE, put("mine")]);
-    // In the same batch: Ann's wait ends before her put is looked at … no, it is behind hers.
+    // Bob's put ends Ann's wait within the batch, but her second put must not overtake the first, which was skipped.
     fixture.send(&bob, [put("his")]);
     fixture.send(&ann, [put("hers too")]);
     assert_eq!(fixture.send_batches(), 1);
@@ -59,7 +61,7 @@ fn a_session_uses_no_later_batch_while_its_reserve_may_block() {
     fixture.send(&ann, [put("x")]);
     assert_eq!(fixture.send_batches(), 0, "the reserve may still block");
     fixture.uncommitted.clear();
-    // A put of another in the meantime, then the reserve again.
+    // Another client puts a job, and then a new stream resends both batches.
     let bob = fixture.connect();
     fixture.send(&bob, [put("b")]);
     fixture.send_batches();
@@ -86,7 +88,7 @@ fn skipped_reserves_on_an_empty_tube_are_resubmitted_only_once() {
         fixture.commit_all();
     }
     assert_eq!(ann.take_replies().len(), 100);
-    // 100 puts, 100 reserves in one batch, and each of the 99 skipped ones once more.
+    // The log has 100 puts, the 100 reserves of the first batch, and one more copy of each of the 99 skipped reserves.
     assert_eq!(fixture.logged_commands, 100 + 100 + 99);
 }
 
@@ -124,7 +126,7 @@ fn a_hundred_reserves_on_a_full_tube_take_one_batch() {
 
 #[test]
 fn a_half_close_times_out_a_blocked_reserve_and_closes_the_session() {
-    // Edge 65.
+    // See edge 65 in the protocol specification.
     let mut fixture = SessionFixture::new();
     let ann = fixture.connect();
     fixture.send(&ann, [RESERVE]);
@@ -137,7 +139,7 @@ fn a_half_close_times_out_a_blocked_reserve_and_closes_the_session() {
 
 #[test]
 fn commands_sent_before_a_half_close_run_without_blocking() {
-    // Edge 66.
+    // See edge 66 in the protocol specification.
     let mut fixture = SessionFixture::new();
     let ann = fixture.connect();
     fixture.send(
@@ -185,7 +187,7 @@ fn a_half_close_ends_a_reserve_that_is_still_in_flight() {
     fixture.half_close(&ann);
     fixture.send_batches();
     fixture.commit();
-    // It may have had to wait for the reserve's batch.
+    // The cancellation may have had to wait until the reserve's batch was applied.
     fixture.send_batches();
     fixture.commit();
     assert_eq!(ann.take_replies(), ["TimedOut"]);

@@ -1,6 +1,7 @@
-//! Random clients over a log that loses, repeats and delays. Whatever happens: every put takes
-//! effect at most once and in the order of its client, as its client was told; and at rest every
-//! client has been answered in order, or waits where the machine says that it waits.
+//! A property test with random clients and a log that loses, repeats and delays batches.
+//!
+//! It checks that each put takes effect at most once and agrees with its reply. Once the log has caught up, every
+//! session must either have all its replies or be blocked, both locally and in the state machine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,19 +15,19 @@ use crate::session::{Phase, pipeline::RequestState};
 enum Step {
     Connect,
     Send(usize, Vec<Operation>),
-    /// The end of the input is noticed before it is read to the end.
+    /// The client half-closes, and the node notices before it has read all input.
     HangUp(usize),
     HalfClose(usize),
     Disconnect(usize),
     SendBatches,
     Commit,
-    /// The leader is lost with all that it has; a new stream sends again.
+    /// The leader fails and loses its uncommitted batches. A new stream resends them.
     LoseLeader,
-    /// A stream broke, the leader lives: some comes twice.
+    /// The stream breaks, but the leader keeps its batches, so they arrive twice.
     ResetStream,
     ServeReads,
     Advance(u64),
-    /// The node gives its sessions up and opens another origin.
+    /// The node fences itself and opens a new incarnation.
     Fence,
 }
 
@@ -54,7 +55,7 @@ fn tube_name(number: u8) -> TubeName {
 impl Operation {
     fn request(self) -> Request {
         match self {
-            // Its tag is filled in by whoever says it.
+            // The sender replaces the priority with a unique tag.
             Self::Put => put("x"),
             Self::Reserve => RESERVE,
             Self::ReserveWithTimeout => Request::ReserveWithTimeout(Seconds(2)),
@@ -118,18 +119,18 @@ struct RandomRun {
     clients: Vec<TrackedClient>,
     epoch: u64,
     next_tag: u32,
-    /// Jobs as they came into being, by id: the tag of their put.
+    /// Maps the ID of each job to the tag of the put that created it.
     job_tags: BTreeMap<u64, u32>,
     last_scanned_job: u64,
-    /// What clients were told: that the put of this tag made this job …
+    /// Maps the tag of each acknowledged put to the job ID in its reply.
     inserted: BTreeMap<u32, u64>,
-    /// … or that it was not and will not be done.
+    /// The tags of the puts that got `DRAINING`, and must therefore never take effect.
     withdrawn: BTreeSet<u32>,
 }
 
 struct TrackedClient {
     client: Client,
-    /// The tags of what it said and has no answer to; 0 for anything but a put.
+    /// One tag per unanswered request, in order. Requests other than puts have the tag 0.
     unanswered_tags: VecDeque<u32>,
     closed: bool,
 }
@@ -264,11 +265,11 @@ impl RandomRun {
         self.clients.retain(|test_client| !test_client.closed);
     }
 
-    /// Looks at the jobs that have come since.
+    /// Checks the jobs created since the last call, and compares all jobs with the replies to their puts.
     fn check_jobs(&mut self) {
         let total = self.fixture.machine.server().total_jobs;
         for id in self.last_scanned_job + 1..=total {
-            // One that was released or deleted at once has lost its tag.
+            // A job that was already deleted, or released with priority 0, has lost its tag.
             let view = self.fixture.machine.job(JobId(id), Timestamp(0));
             if let Some(tag) = view.map(|view| view.priority.0).filter(|tag| *tag > 0) {
                 assert!(
@@ -288,6 +289,7 @@ impl RandomRun {
         }
     }
 
+    /// Commits everything, then checks that the session table and the state machine agree.
     fn check_quiescent(&mut self) {
         for _ in 0..1_000 {
             self.fixture.commit_all();
@@ -314,7 +316,7 @@ impl RandomRun {
                 None => {}
                 Some((RequestState::Blocked, rest)) => {
                     waiting += 1;
-                    // What needs no leader may be answered already, in its place.
+                    // Requests that need no leader may already be done, and wait for their turn to be sent.
                     let is_inactive = |state: &&RequestState| {
                         matches!(state, RequestState::Queued | RequestState::Done(_))
                     };

@@ -1,3 +1,5 @@
+//! Tests of batching, exactly-once submission, and the ways in which sessions end.
+
 use trellis_queue::LeaderCommand;
 use trellis_types::{JobId, Priority, Seconds, limits};
 
@@ -186,7 +188,7 @@ fn resent_batches_are_identical_and_take_effect_once() {
         .map(|(_, bytes)| bytes)
         .collect();
     assert_eq!(resent, original, "seq and bytes never change");
-    // Both tries come into the log, and something new behind them.
+    // Both copies enter the log, followed by a new batch.
     fixture.uncommitted.extend(resent);
     fixture.send(&ann, [put("3")]);
     fixture.commit_all();
@@ -285,7 +287,7 @@ fn a_fenced_node_closes_its_connections_and_opens_another_incarnation() {
     assert_eq!(ann.take_replies(), ["closed: Fenced"]);
     assert_eq!(fixture.table.phase(), Phase::Fenced);
     fixture.open_incarnation(2);
-    // The late batch of the earlier run is refused: its sessions are over.
+    // The late batch of the previous incarnation is rejected.
     fixture.commit();
     assert_eq!(fixture.machine.server().total_jobs, 1);
     assert_eq!(fixture.machine.server().waiting, 0);
@@ -434,8 +436,7 @@ fn closing_a_session_gracefully_leaves_the_others_open() {
     assert_eq!(fixture.table.session_ids(), [eve.id]);
 }
 
-/// Found by simulation: a wait of two seconds that reached a leaving node just before the end was
-/// told TIMED_OUT a tenth of a second later.
+/// The node cancels the reserve before its two seconds have passed, so `TIMED_OUT` would be false.
 #[test]
 fn a_wait_aborted_by_shutdown_does_not_report_a_timeout() {
     let mut fixture = SessionFixture::new();

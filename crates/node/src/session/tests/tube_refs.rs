@@ -1,3 +1,5 @@
+//! Tests of `use`, `watch` and `ignore`, and of the tube references that they create.
+
 use trellis_queue::LeaderCommand;
 use trellis_types::limits;
 
@@ -181,7 +183,7 @@ fn a_resubmitted_put_goes_to_its_original_tube() {
 
 #[test]
 fn ignore_moves_the_last_watched_tube_into_the_gap() {
-    // Edges 109 to 111.
+    // See edges 109 to 111 in the protocol specification.
     let mut fixture = SessionFixture::new();
     let ann = fixture.connect();
     fixture.send(
@@ -233,7 +235,7 @@ fn exceeding_the_tube_limit_fails_and_changes_nothing() {
 
 #[test]
 fn using_and_watching_are_counted_per_connection() {
-    // Edge 120.
+    // See edge 120 in the protocol specification.
     let mut fixture = SessionFixture::new();
     let (ann, bob) = (fixture.connect(), fixture.connect());
     assert_eq!(fixture.table.tube_ref_counts(&tube("default")), (2, 2));

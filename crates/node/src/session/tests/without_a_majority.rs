@@ -1,4 +1,4 @@
-//! No majority, or no leader: design 9, line by line.
+//! Tests of the commit timeout, which applies when there is no leader or no majority (design 9).
 
 use trellis_types::{JobId, Seconds};
 
@@ -20,7 +20,7 @@ fn an_unsent_command_times_out_and_never_takes_effect() {
         ann.take_replies(),
         ["Draining", "InternalError", "Draining"]
     );
-    // The connection goes on, and what was told so is not carried out later.
+    // The connection stays open, and the failed commands are not executed later.
     fixture.send(&ann, [put("z")]);
     fixture.commit_all();
     assert_eq!(ann.take_replies(), ["inserted 1"]);
@@ -59,7 +59,7 @@ fn a_sent_command_that_times_out_closes_the_connection() {
         ann.take_replies(),
         ["InternalError", "closed: OutcomeUnknown"]
     );
-    // It is resent to whatever leader appears: the outcome was unknown and stays so.
+    // The batch is still resent to the next leader, so the put may take effect.
     assert_eq!(
         fixture
             .table
@@ -80,7 +80,7 @@ fn the_commit_timeout_does_not_apply_to_a_blocked_reserve() {
     fixture.commit_all();
     fixture.advance(3_600_000);
     assert_eq!(ann.take_replies(), [""; 0]);
-    // What stands behind it did not age either: it counts from when it can be submitted.
+    // The commit timeout of the put after the reserve starts only when the put can be submitted.
     fixture.send(&bob, [put("x")]);
     fixture.send_batches();
     fixture.commit();

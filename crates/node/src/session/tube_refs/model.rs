@@ -1,3 +1,5 @@
+//! Model checker support for [`TubeRefs`].
+
 use std::hash::{Hash, Hasher};
 
 use super::TubeRefs;
@@ -12,7 +14,7 @@ impl TubeRefs {
         }
     }
 
-    /// Breaks a rule: every reference is believed to be set, whatever is under way.
+    /// Breaks the design on purpose: treats every reference as set, even if its command is not applied yet.
     pub(crate) fn assume_applied(&mut self) {
         for refs in self.0.values_mut() {
             refs.referenced = true;

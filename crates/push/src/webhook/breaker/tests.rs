@@ -1,3 +1,5 @@
+//! Tests of the circuit breaker.
+
 use super::{FailureKind::*, *};
 
 const DAY: u64 = 86_400;
@@ -24,6 +26,7 @@ impl Fixture {
         self.start + Duration::from_secs(second)
     }
 
+    /// Records a failure of `job`, and returns whether it counts against the message's retries.
     fn failure_counts(&mut self, job: u64, kind: FailureKind, second: u64) -> bool {
         let failure = Failure {
             job: JobId(job),

@@ -56,8 +56,8 @@ impl QueueWorker {
         drop(self.shared.tasks.spawn(settling));
     }
 
-    /// Settles deliveries as they end, so that a slow one delays no other. Those that end during one command share
-    /// the next.
+    /// Settles deliveries as they end, so that a slow one delays no other. Deliveries that end while a settlement is
+    /// being committed are combined into the next command.
     async fn settle_deliveries(
         self: Arc<Self>,
         mut session: Worker,
@@ -81,8 +81,8 @@ impl QueueWorker {
                 }
                 return;
             }
-            // A command with an unknown outcome ends its session, which would return the messages that are still in
-            // flight. Repeating a settlement is harmless.
+            // Settle through a separate session. A command with an unknown outcome ends its session, which for
+            // `session` would return the messages that are still in flight. Repeating a settlement is harmless.
             if let Ok(mut other) = self.shared.data_plane.worker()
                 && self.settle(&mut other, unsettled.clone()).await
             {
@@ -91,7 +91,7 @@ impl QueueWorker {
         }
     }
 
-    /// Sends one message, and returns how to settle it.
+    /// Sends one message, and returns its settlement.
     async fn deliver(
         &self,
         delivered: DeliveredMessage,
@@ -144,7 +144,7 @@ impl QueueWorker {
                     .await
             }
         };
-        // A failure has its own copy.
+        // Only a released message needs the error in the response record. A failure carries its own copy.
         if !matches!(disposition, Disposition::Release { .. }) {
             error.clear();
         }
@@ -157,7 +157,8 @@ impl QueueWorker {
             DeliveryOutcome::Done => self.throttle.lock().record_success(now),
             DeliveryOutcome::Failed { kind, .. } => match kind {
                 FailureKind::Throttled => self.throttle.lock().record_refusal(sent, now),
-                // A message that fails again is more likely the cause than the load is.
+                // A message that has failed before is ignored here, because it is more likely the cause than the load
+                // is.
                 FailureKind::Unavailable if !self.breaker.lock().has_failed(job) => {
                     self.throttle.lock().record_unavailable(sent, now);
                 }
@@ -180,7 +181,8 @@ impl QueueWorker {
             self.record_success(job, sent_at);
             return Disposition::Ack;
         }
-        // A follower may not have applied an acknowledged change of the consumer yet.
+        // Catch up before acting on a failure, because this node may not have applied an acknowledged change of the
+        // consumer yet.
         let is_current = data_plane.catch_up().await.is_ok();
         let settings = data_plane.with_machine(|machine| {
             machine
@@ -229,7 +231,8 @@ impl QueueWorker {
                     _ => {}
                 }
                 match uncounted_delay {
-                    // The next trial is then another message, unless that has to wait for this one.
+                    // Move the message to the back, so that the next trial uses another one. In an ordered queue it
+                    // must keep its position.
                     Some(delay) if was_open && !config.ordered => {
                         release_after(delay, QueuePosition::Back)
                     }
@@ -261,7 +264,8 @@ impl QueueWorker {
         }
     }
 
-    /// Opens the breaker for an error that the message did not cause.
+    /// Opens the breaker for an error that the message did not cause, and releases the message with a delay until the
+    /// pause ends.
     fn open_breaker(&self, error: String) -> Disposition {
         *self.last_error.lock() = Some(error);
         let (mut breaker, now) = (self.breaker.lock(), Instant::now());
@@ -272,7 +276,8 @@ impl QueueWorker {
         )
     }
 
-    /// Returns false if the result is unknown, in which case the session cannot be reused.
+    /// Settles messages through `session`. Returns false if that could not be confirmed, in which case the session must
+    /// not be reused.
     pub(super) async fn settle(&self, session: &mut Worker, items: Vec<Settlement>) -> bool {
         let settle = SettleCommand {
             tube: self.queue.clone(),
@@ -289,7 +294,7 @@ impl QueueWorker {
     }
 }
 
-/// Returns the message to the queue with a delay, without counting a failure.
+/// Builds the disposition that returns a message to its queue after a delay, without counting a failure.
 pub(super) fn release_after(delay: Duration, position: QueuePosition) -> Disposition {
     Disposition::Release {
         delay_ms: to_millis(delay),
@@ -312,7 +317,8 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         self.queue_worker.throttle.lock().finish();
         self.queue_worker.finished.notify_one();
-        // Hand the reserved permit to the pending pull, so that its shared permit returns to the pool.
+        // If the pending pull holds a shared permit, give it this reserved one, so that the shared one returns to the
+        // pool.
         let is_reserved = |permit: &DeliveryPermit| permit.is_reserved;
         let mut next_permit = self.queue_worker.next_permit.lock();
         if self.permit.as_ref().is_some_and(is_reserved)

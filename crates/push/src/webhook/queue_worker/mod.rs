@@ -1,4 +1,11 @@
 //! Pulls the messages of one queue, like any other worker, and delivers them to its webhook receiver.
+//!
+//! Three things limit what is pulled: the circuit breaker, the throttle that adapts to an overloaded receiver, and the
+//! node's capacity. Each delivery needs a permit. A queue has one reserved permit, and takes further ones from a pool
+//! that all queues share.
+//!
+//! If the receiver works and several messages are ready, the worker pulls a batch. Otherwise it waits for one message
+//! at a time.
 
 mod in_flight;
 
@@ -25,18 +32,18 @@ use super::{
     throttle::Throttle,
 };
 
-/// The time that a lease allows for settling the message, in addition to the request timeout.
+/// The time that a reservation allows for settling the message, in addition to the request timeout.
 const SETTLE_MARGIN: Seconds = Seconds(5);
-/// How long a pulled message may wait for memory. This is part of [`SETTLE_MARGIN`].
+/// How long a pulled message may wait for memory. This time is taken from [`SETTLE_MARGIN`].
 const MEMORY_WAIT: Duration = Duration::from_secs(1);
 /// The delay between attempts to reach the cluster.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The number of messages at each end of a queue that are searched for untried ones.
 const EXAMINED_MAX: usize = 5_000;
-/// The interval between checks whether the limits of a queue allow another trial.
+/// How often to check whether the queue's concurrency and rate limits allow another trial.
 const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A node whose state is older than this pulls no batches. The leader may have suspended it, and unlike a waiting pull,
-/// a batch would still take messages that the node cannot deliver.
+/// A node whose applied state is older than this pulls no batches. The leader may have suspended the node. A waiting
+/// pull is then skipped, but a batch would still take messages that the node cannot deliver.
 const BATCH_LAG_MAX_MS: u64 = 500;
 
 type ConfigUpdates = watch::Receiver<Option<Arc<WebhookConfig>>>;
@@ -47,7 +54,7 @@ pub(crate) struct QueueWorker {
     shared: Arc<Shared>,
     pub(crate) breaker: Mutex<CircuitBreaker>,
     pub(crate) endpoint: Endpoint,
-    /// How deliveries to the endpoint appear in lists of workers and in history.
+    /// How deliveries to the endpoint appear in the lists of workers and in the message history.
     identity: Arc<WorkerInfo>,
     /// The latest error since the last success.
     pub(crate) last_error: Mutex<Option<String>>,
@@ -56,7 +63,7 @@ pub(crate) struct QueueWorker {
     throttle: Mutex<Throttle>,
     /// Notified when a delivery ends, which may allow another.
     finished: Notify,
-    /// Ends a pause when the breaker closes.
+    /// Notified when the receiver recovers, which ends the worker's pause early.
     recovered: Notify,
     /// One permit reserved for this queue, so that slow receivers of other queues cannot starve it.
     reserved_permit: Arc<Semaphore>,
@@ -89,10 +96,11 @@ impl DeliveryPermit {
 
 /// The result of a pull.
 struct Batch {
-    /// Holds the messages. They return to the queue if it is dropped.
+    /// The session that has reserved the messages. They return to the queue if it is dropped.
     session: Worker,
     messages: Vec<DeliveredMessage>,
-    /// The configuration changed during the pull. The session cannot wait again.
+    /// Whether the configuration changed during the pull. The pull was then canceled, and its session cannot wait
+    /// again.
     is_outdated: bool,
 }
 
@@ -118,7 +126,7 @@ impl QueueWorker {
 
     /// Runs until the configuration becomes `None`. Deliveries in flight at that point still complete.
     pub(crate) async fn run(self: Arc<Self>, mut changes: ConfigUpdates) {
-        // Messages of the current round of trials; the next one is last.
+        // The remaining messages of the current round of trials. The next one is last.
         let mut trials = Vec::new();
         loop {
             let Some(config) = changes.borrow_and_update().clone() else {
@@ -154,7 +162,7 @@ impl QueueWorker {
         }
         while let Some(&(job, attempts)) = trials.last() {
             let state = data_plane.with_machine(|machine| {
-                // Another node may have tried it since.
+                // Skip the message if another node has tried it since it was chosen.
                 machine
                     .message(job)
                     .filter(|message| message.attempt == attempts && message.queue == self.queue)?;
@@ -167,7 +175,8 @@ impl QueueWorker {
                 Some(false) => return Some(LIMIT_POLL_INTERVAL),
                 Some(true) => {
                     let pause = self.send_next(config, Some(job), changes).await;
-                    // It stays on the list if another node has just used up the queue's limit.
+                    // After a pause the message stays on the list, because another node may have just used up the
+                    // queue's limit.
                     if pause.is_none() {
                         trials.pop();
                     }
@@ -210,8 +219,11 @@ impl QueueWorker {
         trials
     }
 
-    /// Pulls as many ready messages as this node has capacity for, and starts their deliveries. It never waits for
-    /// messages, because it holds capacity that other queues may need. Continues if there was no batch to send.
+    /// Pulls as many ready messages as this node has capacity for, and starts their deliveries. It does not wait for
+    /// messages, because it holds capacity that other queues may need.
+    ///
+    /// Returns `Continue` if there was no batch to send, and otherwise `Break` with the time for which to pause, if
+    /// any.
     async fn send_batch(
         self: &Arc<Self>,
         config: &Arc<WebhookConfig>,
@@ -235,8 +247,8 @@ impl QueueWorker {
             self.shared.reuse_session(batch.session);
             return ControlFlow::Continue(());
         }
-        // The receiver may have asked for a pause during the pull. Any other failure does not return the batch, which
-        // would use up attempt numbers and rate.
+        // The receiver may have sent `Retry-After` during the pull, in which case the batch is released. Other failures
+        // do not release it, because that would use up attempt numbers and the rate limit.
         let is_paused = self.breaker.lock().is_retry_after_active(Instant::now());
         if is_paused || batch.is_outdated || !self.is_current(config) {
             return ControlFlow::Break(self.release_all(batch).await);
@@ -281,7 +293,7 @@ impl QueueWorker {
             let concurrency = machine.settings(&self.queue)?.0.policy.concurrency;
             Some(concurrency.map_or(ready, |limit| ready.min(limit.into())))
         })??;
-        // A larger batch would open and close connections each time.
+        // Limit the batch to the connection pool's size. A larger one would open and close connections each time.
         let pooled = self.shared.sender.pool_size(config) as u64;
         self.shared
             .capacity
@@ -310,7 +322,7 @@ impl QueueWorker {
         *self.next_permit.lock() = permit.ok();
         let pull = PullCommand {
             wait: trial.map(|_| Seconds(0)),
-            // Below level 3 a trial gets whichever message is next.
+            // Below feature level 3, a pull cannot name a message, so a trial gets whichever one is next.
             only_message: trial.filter(|_| {
                 self.shared.data_plane.with_machine(Machine::feature_level) >= Some(LEVEL_3)
             }),
@@ -343,7 +355,8 @@ impl QueueWorker {
             .is_some_and(|permit| permit.is_reserved);
         let memory = self.shared.capacity.acquire_bytes(body_bytes, is_reserved);
         let Ok(Some(memory)) = tokio::time::timeout(MEMORY_WAIT, memory).await else {
-            // Another node may have room. Pulling again before this one has would only use up attempt numbers.
+            // Release the message, because another node may have memory for it. Then wait for memory here, because
+            // pulling again sooner would only use up attempt numbers.
             let pause = self.release_all(batch).await;
             drop(self.next_permit.lock().take());
             pause?;
@@ -370,7 +383,7 @@ impl QueueWorker {
         None
     }
 
-    /// A pull that waits for one message.
+    /// Builds a pull that waits for one message.
     fn single_pull(&self, config: &WebhookConfig) -> PullCommand {
         PullCommand {
             tube: self.queue.clone(),
@@ -386,7 +399,8 @@ impl QueueWorker {
         }
     }
 
-    /// Pulls until the configuration changes. An error carries the pause before the next attempt, if one is needed.
+    /// Runs a pull, and cancels it if the configuration changes. An error carries the pause before the next attempt, if
+    /// one is needed.
     async fn pull(
         &self,
         pull: PullCommand,
@@ -400,7 +414,7 @@ impl QueueWorker {
         };
         // The pull fails if the queue has been deleted or this node is closing its sessions.
         let (Some(session), Ok(messages)) = session.pull(pull, config_change).await else {
-            // If this session has ended, so have the idle ones.
+            // If the node has closed this session, it has closed the idle ones too.
             self.shared.close_idle_sessions();
             return Err((!is_outdated).then_some(RETRY_DELAY));
         };
@@ -411,13 +425,14 @@ impl QueueWorker {
         })
     }
 
-    /// Whether `config` matches the applied state. After a pull, that includes every change that was acknowledged
-    /// before the pulled messages were sent.
+    /// Whether `config` matches the applied state. After a pull, that state includes every change that was acknowledged
+    /// before the pulled messages were sent to the queue.
     fn is_current(&self, config: &WebhookConfig) -> bool {
         self.shared.config(&self.queue).as_ref() == Some(config)
     }
 
-    /// Returns messages to the queue unsent. Pauses the worker unless a new configuration is ready for it.
+    /// Returns the messages to the queue unsent. Returns a pause for the worker, unless a new configuration is waiting
+    /// for it.
     async fn release_all(&self, mut batch: Batch) -> Option<Duration> {
         let items = batch.messages.iter().map(|delivered| Settlement {
             job: delivered.message.job,

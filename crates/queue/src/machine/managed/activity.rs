@@ -1,4 +1,4 @@
-//! What keeps the messages of a queue or plain tube from being delivered.
+//! Finds the limit that prevents a queue from delivering its ready messages, for status reports.
 
 use trellis_types::{Timestamp, TubeName};
 
@@ -8,11 +8,11 @@ use super::{
 };
 use crate::managed::{DeliveryBlocker, MessageGroupId, Phase, QueueActivity};
 
-/// The number of keys, and of messages of one key, that are searched for the one that blocks.
+/// The search for a blocking message examines at most this many keys, and this many messages of one key.
 const EXAMINED_MAX: usize = 100;
 
 impl Machine {
-    /// Returns `None` if there is no such queue or tube.
+    /// Returns the delivery status of a queue or plain tube, or `None` if it does not exist.
     pub fn activity(&self, name: &TubeName, now: Timestamp) -> Option<QueueActivity> {
         let tube = self.tube_by_name(name)?;
         let managed = tube.managed.as_deref().filter(|_| tube.ready_count() > 0);
@@ -37,8 +37,8 @@ impl Machine {
         })
     }
 
-    /// A key whose ready messages wait for an earlier one. One that waits for a retry is the likelier problem, so it
-    /// is preferred to one that waits for a worker to finish.
+    /// Finds a key whose ready messages are blocked by another message. A key that waits for a retry is preferred to
+    /// one that waits for a worker, because it is more likely to be a problem.
     fn blocked_key(&self, managed: &ManagedQueue) -> Option<DeliveryBlocker> {
         let first_from = |id: u64| {
             Some(

@@ -1,4 +1,4 @@
-//! The messages of each key in order of arrival, whatever their priority and state (docs/adr/0016).
+//! An index of each key's messages in order of arrival, regardless of priority and state (ADR 0016).
 
 use std::collections::BTreeSet;
 
@@ -16,10 +16,11 @@ use crate::{
     managed::{MessageGroupId, MessageView, Phase},
 };
 
-/// Lane, order number and message.
+/// The message group, the message's order number, and its ID.
 type ArrivalKey = (MessageGroupId, u64, JobId);
 
-/// A queue's keyed messages. Ready ones are kept apart so that the first is found without a scan.
+/// A queue's keyed messages in order of arrival. The ready ones have their own set, so that a key's first ready message
+/// is found without a scan.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct ArrivalOrder {
     ready: BTreeSet<ArrivalKey>,
@@ -47,6 +48,7 @@ impl ArrivalOrder {
         positions.map_while(move |(found, _, job)| (*found == message_group).then_some(*job))
     }
 
+    /// Merges both sets in order, beginning at `start`. Leaves out the ready messages unless `with_ready` is set.
     fn starting_at(
         &self,
         start: ArrivalKey,
@@ -66,7 +68,8 @@ impl ArrivalOrder {
 }
 
 impl Machine {
-    /// Whether the messages of a key are delivered strictly in order of arrival.
+    /// Returns whether the queue delivers each key's messages in order of arrival, which requires ordered keys and
+    /// feature level 3.
     pub(super) fn is_fifo(&self, tube: TubeId) -> bool {
         self.at_level_3()
             && self
@@ -74,7 +77,8 @@ impl Machine {
                 .is_some_and(|managed| managed.config.policy.per_key.ordered)
     }
 
-    /// When the last message of this one's key becomes due, if that is delayed and was never delivered.
+    /// Finds the latest message that has the same key as `id` and is not ready. If it is delayed and has never been
+    /// delivered, returns when it becomes due.
     pub(super) fn last_delay_in_message_group(&self, id: JobId) -> Option<Timestamp> {
         let message_group = self.message_group_of(id).filter(|_| self.at_level_3())?;
         let not_ready = &self
@@ -90,7 +94,8 @@ impl Machine {
         }
     }
 
-    /// The message that may be delivered together with `previous`, which has just started and so blocks its key.
+    /// Returns the next ready message of the key of `previous`, for a pull that takes consecutive messages. The key has
+    /// no head at this point, because `previous` is in flight.
     pub(super) fn next_consecutive(&self, tube: TubeId, previous: JobId) -> Option<JobId> {
         let managed = self.managed(tube).filter(|_| self.is_fifo(tube))?;
         if managed.is_delivery_blocked(self.tubes.get(tube)?.reserved) {
@@ -104,7 +109,8 @@ impl Machine {
         managed.arrival_order.first_ready(message_group)
     }
 
-    /// A queue's keyed messages in one phase or all, key by key in order of arrival. Bounds as in [`Self::messages`].
+    /// Lists a queue's keyed messages, key by key in order of arrival, optionally only those in `phase`. The limits
+    /// work as in [`Self::messages`].
     pub fn keyed_messages(
         &self,
         name: &TubeName,

@@ -1,4 +1,8 @@
-//! What people do to many messages at once.
+//! Bulk commands, which delete, retry, redrive or move many messages in one step (ADR 0016).
+//!
+//! The caller selects messages with a read, and sends their IDs together with a cutoff. Because they can change in
+//! between, the state machine checks each one again. From feature level 3, a retry, redrive or move keeps the order of
+//! arrival, and is refused as a whole if the messages do not fit into their targets.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +22,9 @@ use crate::{
 };
 
 impl Machine {
-    /// Looks at each message again: what has changed since it was chosen is left alone, so a request may
-    /// be repeated, and what came later is never touched.
+    /// Applies the operation to the listed messages that still match the selection, and returns how many it changed.
+    ///
+    /// Messages that arrived or were buried after the cutoff are skipped, so a repeated command does not affect them.
     pub(in super::super) fn apply_bulk(
         &mut self,
         command: &BulkCommand,
@@ -68,7 +73,8 @@ impl Machine {
                 .is_none_or(|phase| self.phase_of(id, queue) == Some(phase))
     }
 
-    /// Orders the messages in `queue`, and after them its dead letters, which may be in several queues.
+    /// Returns a sort key that puts the messages in `queue` first, in their order, and then its dead letters in other
+    /// queues.
     fn arrival_rank(&self, id: JobId, queue: TubeId) -> Option<(bool, u64)> {
         let job = self.jobs.get(id)?;
         match job.tube == queue {
@@ -77,7 +83,8 @@ impl Machine {
         }
     }
 
-    /// Checks that all messages fit where they go. Moving only those that fit could reorder a key.
+    /// Checks that all messages fit into their target queues. Moving only those that fit could reorder the messages of
+    /// a key.
     fn check_target_capacity(
         &self,
         jobs: &[JobId],
@@ -98,7 +105,7 @@ impl Machine {
                 *bytes = bytes.saturating_add(job.body_bytes.into());
             }
         }
-        // Jobs of a plain tube have reserved no memory for their failures.
+        // A job that moves from a plain tube into a queue has not yet reserved memory for a failure.
         let failure_bytes = added.iter().map(|(target, (messages, _))| {
             let per_message = self
                 .failure_bytes_in(*target)
@@ -118,8 +125,8 @@ impl Machine {
             })
     }
 
-    /// The queue in which a message died, if it still exists and is open. From level 4, a queue that was created again
-    /// under that name takes its place.
+    /// Returns the source queue of a dead letter, if it exists and is not closed. From feature level 4, a recreated
+    /// queue of the same name counts as the source.
     fn redrive_target(&self, id: JobId) -> Option<TubeId> {
         let source = match self.at_level_4() {
             true => self.queue_named(&self.attributes.get(&id)?.dead_letter.as_ref()?.queue)?,
@@ -128,6 +135,7 @@ impl Machine {
         (!self.managed(source)?.config.policy.closed).then_some(source)
     }
 
+    /// Returns whether the message was changed. `target` is the destination of a move.
     fn apply_bulk_to_message(
         &mut self,
         id: JobId,
@@ -141,7 +149,7 @@ impl Machine {
             BulkOperation::Delete { include_in_flight } if is_in_flight && !include_in_flight => {
                 false
             }
-            // A dead letter in flight belongs to the workers of the dead-letter queue.
+            // From feature level 3, a dead letter that is in flight in another queue is left to that queue's workers.
             BulkOperation::Delete { .. }
                 if is_in_flight
                     && self.at_level_3()
@@ -155,7 +163,7 @@ impl Machine {
             }
             _ if is_in_flight => false,
             BulkOperation::Retry => {
-                // One that fell from here comes back.
+                // A dead letter that has moved to another queue returns to this one.
                 if self.jobs.get(id).is_some_and(|job| job.tube != queue) {
                     return self.redrive(id, out);
                 }
@@ -182,8 +190,7 @@ impl Machine {
         }
     }
 
-    /// Brings a dead letter back to where it died. It stays if that is no queue any more, or takes
-    /// nothing.
+    /// Makes a dead letter ready in its source queue. Returns false if there is no such queue or it is closed.
     fn redrive(&mut self, id: JobId, out: &mut Outcome) -> bool {
         let Some(source) = self.redrive_target(id) else {
             return false;
@@ -197,7 +204,8 @@ impl Machine {
         true
     }
 
-    /// It is as if this message had never failed here. Where it died before it came is still known.
+    /// Clears a message's failure count, and its dead-letter details if they refer to its current queue. A dead letter
+    /// from another queue keeps its source.
     pub(in super::super) fn reset_failures(&mut self, id: JobId) {
         let tube = self.jobs.get(id).map(|job| job.tube);
         let died_here = self.dead_letter_source(id) == tube;
@@ -212,7 +220,7 @@ impl Machine {
         }
     }
 
-    /// Whether a message had entered its queue when the choice was made.
+    /// Returns whether the message had entered its current queue before the cutoff.
     pub fn arrived_before(&self, id: JobId, cutoff: Cutoff) -> bool {
         let arrival = self
             .attributes
@@ -222,7 +230,7 @@ impl Machine {
             && arrival.map_or(0, |arrival| arrival.sequence) < cutoff.next_sequence
     }
 
-    /// Whether a message was where it is when the choice was made.
+    /// Returns whether the message arrived before the cutoff and, if it is buried, was also buried before it.
     pub fn precedes_cutoff(&self, id: JobId, cutoff: Cutoff) -> bool {
         let burial_sequence = match self.jobs.get(id).map(|job| job.state) {
             Some(PackedState::Buried(sequence)) => sequence,
@@ -231,7 +239,8 @@ impl Machine {
         burial_sequence < cutoff.next_sequence && self.arrived_before(id, cutoff)
     }
 
-    /// Where a message is in its life, seen from the queue `from`.
+    /// Returns the message's phase from the point of view of `queue`. A message that is in another queue counts as
+    /// dead.
     pub(super) fn phase_of(&self, id: JobId, queue: TubeId) -> Option<Phase> {
         let job = self.jobs.get(id)?;
         if job.tube != queue {

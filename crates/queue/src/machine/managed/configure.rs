@@ -1,4 +1,4 @@
-//! How a tube becomes a queue, and how its policy changes.
+//! Creates queues, converts tubes to queues, and changes their policies.
 
 use bytes::Bytes;
 use trellis_types::{
@@ -19,11 +19,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Checks a change without making it. Returns the queue's size in memory before and after it.
-    ///
-    /// # Errors
-    ///
-    /// The reason why the change would be refused now.
+    /// Validates a command without applying it. Returns the memory that the queue is charged before and after the
+    /// change, or the error with which the command would fail now.
     pub fn check_set_queue(&self, command: &SetQueue) -> Result<(u64, u64), QueueError> {
         let existing = self.tube_ids.get(&command.tube).copied();
         let queue = existing.and_then(|tube| self.managed(tube));
@@ -70,8 +67,10 @@ impl Machine {
         Ok((size_before, size))
     }
 
-    /// Gives a tube a policy, or another one. Costs the same whatever is in it, but for a look at each
-    /// key.
+    /// Creates a queue, converts a tube to one, or replaces a queue's configuration.
+    ///
+    /// The messages stay where they are. Changing the per-key policy or, from feature level 4, enabling or disabling
+    /// retention takes time that grows with the backlog.
     pub(in super::super) fn set_queue(
         &mut self,
         command: &SetQueue,
@@ -109,7 +108,7 @@ impl Machine {
                 .as_ref()
                 .map_or(command.salt, |config| config.salt),
             policy,
-            // A slice would keep the whole log entry in memory.
+            // Copy the annotations, because a slice would keep the whole log entry in memory.
             annotations: Bytes::copy_from_slice(&command.annotations),
             deleting: false,
         };
@@ -138,7 +137,8 @@ impl Machine {
             if old_policy.rate != command.policy.rate {
                 self.reset_token_bucket(tube);
             }
-            // Of a queue with very many keys that takes seconds.
+            // Refreshing all heads can take seconds in a queue with very many keys, so do it only if the per-key policy
+            // has changed.
             if old_policy.per_key != command.policy.per_key {
                 self.invalidate_all_heads(tube);
             }
@@ -151,7 +151,7 @@ impl Machine {
         ManagedReply::QueueSet { version }
     }
 
-    /// A policy as the nodes of the current feature level read it.
+    /// Removes the settings that the current feature level does not support, because older nodes would ignore them.
     fn policy_at_current_level(&self, policy: &Policy) -> Policy {
         Policy {
             history: policy.history.filter(|_| self.at_level_3()),
@@ -160,7 +160,7 @@ impl Machine {
         }
     }
 
-    /// A tube that took jobs without a policy must not begin to lose them.
+    /// A tube that has had jobs buries exhausted messages, so that converting it loses none. A new queue drops them.
     fn default_exhausted_action(&self, tube: TubeId) -> ExhaustedAction {
         match self.tubes.get(tube).is_some_and(|tube| tube.total_jobs > 0) {
             true => ExhaustedAction::Bury,
@@ -190,7 +190,7 @@ impl Machine {
         }
     }
 
-    /// A dead-letter queue exists, and no way leads from it back to `queue`.
+    /// Checks that the chain of dead-letter queues that starts at `first` exists and does not lead back to `queue`.
     fn check_dead_letter_chain(
         &self,
         queue: &TubeName,
@@ -211,7 +211,8 @@ impl Machine {
                 return Ok(());
             }
         }
-        // A loop elsewhere, which cannot be.
+        // The chain is longer than the number of queues, so it has a loop elsewhere. This check prevents such loops, so
+        // this is unreachable.
         Err(QueueError::DeadLetterLoop)
     }
 

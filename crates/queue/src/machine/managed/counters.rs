@@ -1,4 +1,9 @@
-//! What a queue counts, and how quickly its messages may start.
+//! A queue's counters: totals, statistics over time, order numbers and the rate limiter.
+//!
+//! The rate limiter (ADR 0012) is a token bucket. Instead of a token count, it stores the time at which it will be full
+//! again. A delivery that empties it sets `empty_until` and a timer, and the queue delivers nothing until that timer
+//! has fired. Whether the bucket is empty is stored instead of computed from the time, so that a restarted node cannot
+//! deliver earlier than the others.
 
 use trellis_types::{
     Timestamp, limits,
@@ -15,7 +20,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Counts something that happens to messages of a queue; nothing in a plain tube.
+    /// Applies `update` to a queue's totals, and adds the difference to the entry's report. Does nothing for a plain
+    /// tube.
     pub(in super::super) fn update_totals(
         &mut self,
         tube: TubeId,
@@ -34,7 +40,8 @@ impl Machine {
         }
     }
 
-    /// Closes the steps of the past that are over. A quiet queue keeps its last one open.
+    /// Closes the time buckets that have ended. This runs only when the totals are updated, so an idle queue keeps its
+    /// last bucket open.
     fn roll_time_buckets(&mut self, tube: TubeId) {
         for resolution in Resolution::ALL {
             let number = resolution.bucket_at(self.meta.now);
@@ -42,7 +49,7 @@ impl Machine {
                 .managed(tube)
                 .is_some_and(|managed| managed.stats.series(resolution).current_bucket != number);
             if !has_ended {
-                // Longer steps end only together with shorter ones.
+                // If this bucket has not ended, the longer ones that contain it have not ended either.
                 return;
             }
             self.mark_dirty(Key::TimeSeries(tube, resolution));
@@ -75,7 +82,7 @@ impl Machine {
         }
     }
 
-    /// The next order number of a queue: behind all that are there.
+    /// Allocates an order number that is above the queue's earlier allocations and above the IDs of all existing jobs.
     pub(super) fn next_order(&mut self, tube: TubeId) -> u64 {
         let next_job = self.meta.next_job;
         self.mark_dirty(Key::Counters(tube));
@@ -87,7 +94,7 @@ impl Machine {
         order
     }
 
-    /// Operations of the present day.
+    /// Returns the metered operations of the day of cluster time that contains `now`.
     pub(super) fn operations_today(&self, tube: TubeId, now: Timestamp) -> u64 {
         let Some(managed) = self.managed(tube) else {
             return 0;
@@ -102,8 +109,8 @@ impl Machine {
             .saturating_sub(days.totals_at_start.operations)
     }
 
-    /// A message starts: it takes a token. An empty bucket stays empty for a while, so that a quick
-    /// queue fills it in few steps.
+    /// Takes a rate-limit token for a delivery. If that empties the bucket, it stays empty for at least
+    /// [`limits::REFILL_MS_MIN`], so that a queue with a high rate needs few timers.
     pub(super) fn take_token(&mut self, tube: TubeId) {
         let now = self.meta.now;
         let Some(rate) = self
@@ -134,7 +141,7 @@ impl Machine {
         self.timers.refills.insert((until, tube));
     }
 
-    /// The bucket has tokens again.
+    /// Marks the token bucket as no longer empty, so that deliveries resume.
     pub(in super::super) fn end_rate_limit_wait(&mut self, tube: TubeId) {
         self.mark_dirty(Key::Counters(tube));
         self.cancel_refill_timer(tube);
@@ -144,7 +151,7 @@ impl Machine {
         self.queues_to_dispatch.insert(tube);
     }
 
-    /// A changed rate begins with a full bucket.
+    /// Fills the token bucket. A changed rate limit starts with a full bucket.
     pub(super) fn reset_token_bucket(&mut self, tube: TubeId) {
         let is_unused = self
             .managed(tube)
@@ -158,7 +165,6 @@ impl Machine {
         }
     }
 
-    /// Takes away the event that would fill the bucket.
     pub(super) fn cancel_refill_timer(&mut self, tube: TubeId) {
         let until = self
             .managed(tube)
@@ -169,7 +175,7 @@ impl Machine {
     }
 }
 
-/// Microseconds that one token takes to come back.
+/// Returns the time in which the bucket gains one token, in microseconds.
 fn token_interval_us(rate: Rate) -> u64 {
     rate.per
         .as_ms()
@@ -180,7 +186,7 @@ fn token_interval_us(rate: Rate) -> u64 {
 }
 
 impl Timers {
-    /// Notes again what a loaded queue has to do by itself.
+    /// Restores the timers of a loaded queue. A timestamp of 0 means that the timer is not set.
     pub(super) fn restore_queue_timers(
         &mut self,
         tube: TubeId,
@@ -196,7 +202,7 @@ impl Timers {
     }
 }
 
-/// What a body of that length counts as.
+/// Returns the number of operations that are metered for a body: one per 64 KiB, rounded up, and at least one.
 pub(super) fn metered_operations(body_bytes: u32) -> u64 {
     u64::from(body_bytes)
         .div_ceil(limits::OPERATION_BYTES)

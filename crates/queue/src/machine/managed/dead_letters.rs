@@ -1,4 +1,8 @@
-//! Finds the dead letters of a queue in whichever queue they are.
+//! An index for listing and counting a queue's dead letters, whichever queue now contains them.
+//!
+//! A dead letter's *source* is the queue in which it exhausted its retries or was rejected. Its *host* is the queue
+//! that contains it now. The index is derived from the message attributes: a message leaves it when its attributes are
+//! marked dirty, and is added again at the end of the entry.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +14,24 @@ use crate::{
     managed::{DeadLetterCounts, DeadLetterInfo, MessageView},
 };
 
-/// The source of an imported dead letter, which is known by name only. Tubes are numbered from 1.
+/// The source ID of an imported dead letter, whose source is known only by name. Real tube IDs start at 1.
 pub(super) const SOURCE_BY_NAME: TubeId = TubeId(0);
 
-/// Marks a dead letter that is in its source queue. An `Option` would cost eight more bytes for each.
+/// The host of a dead letter that is in its source queue. An `Option` would cost eight more bytes per entry.
 const AT_SOURCE: TubeId = TubeId(0);
 
-/// An index of dead letters. It is up to date only between entries, so `apply` must not read it.
+/// Dead letters by source queue. One that was buried in its source without ever moving may be missing, because it need
+/// not have an `Arrival`.
+///
+/// The index is up to date only between log entries, so `apply` must not read it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct DeadLetterIndex {
-    /// By the name of their source queue, in order of arrival, each with the queue that holds it, or [`AT_SOURCE`].
+    /// For each source queue's name, its dead letters in order of arrival, each with its host or [`AT_SOURCE`].
     by_source: BTreeMap<TubeName, BTreeMap<(u64, JobId), TubeId>>,
-    /// The number that other queues hold, by [`Death::queue`] and [`Death::tube`].
+    /// The number of dead letters that are outside their source, by [`DeadLetterInfo::queue`] and
+    /// [`DeadLetterInfo::tube`].
     moved_by_source: BTreeMap<(TubeName, TubeId), u64>,
-    /// The same, by the queue that holds them.
+    /// The number of dead letters that are outside their source, by host.
     moved_by_host: BTreeMap<TubeId, u64>,
 }
 
@@ -36,7 +44,8 @@ fn adjust_count<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
 }
 
 impl Machine {
-    /// Adds a message to the index, or removes it, if it is a dead letter.
+    /// Adds a dead letter to the index if `present` is set, and removes it otherwise. Ignores a message that is not a
+    /// dead letter or has no `Arrival`.
     pub(in super::super) fn index_dead_letter(&mut self, job: JobId, present: bool) {
         let attributes = self.attributes.get(&job);
         let Some((dead_letter, arrival)) =
@@ -63,7 +72,7 @@ impl Machine {
             entries.insert((arrival.sequence, job), host.unwrap_or(AT_SOURCE));
             host
         } else {
-            // The message may have moved already.
+            // Take the host from the index, because the message may already have moved.
             entries
                 .remove(&(arrival.sequence, job))
                 .filter(|host| *host != AT_SOURCE)
@@ -81,7 +90,8 @@ impl Machine {
         }
     }
 
-    /// Counts the dead letters that have left a queue, and those that it holds for others.
+    /// Counts a queue's dead letters that are in other queues, and the ready dead letters of other queues that it
+    /// contains.
     pub fn dead_letter_counts(&self, name: &TubeName) -> DeadLetterCounts {
         let Some(id) = self.queue_named(name) else {
             return DeadLetterCounts::default();
@@ -110,7 +120,8 @@ impl Machine {
         counts.fold(0, u64::saturating_add)
     }
 
-    /// The index does not follow changes of state, so every message that is not ready is taken for a dead letter.
+    /// Returns a lower bound. The index does not track state changes, so this assumes that every message of the queue
+    /// that is not ready is a dead letter.
     fn ready_dead_letters_in(&self, id: TubeId) -> u64 {
         let hosted = self
             .dead_letters
@@ -122,7 +133,7 @@ impl Machine {
         })
     }
 
-    /// The queue in which a message died. It may have been deleted since.
+    /// Returns the source queue of a dead letter. That queue may no longer exist. Returns `None` for other messages.
     pub(super) fn dead_letter_source(&self, job: JobId) -> Option<TubeId> {
         let DeadLetterInfo { queue, tube, .. } = self.attributes.get(&job)?.dead_letter.as_ref()?;
         match *tube {
@@ -131,8 +142,8 @@ impl Machine {
         }
     }
 
-    /// Messages that died in a queue and are now in another one, oldest first, except those in flight. Bounds as
-    /// in [`Self::messages`].
+    /// Lists a queue's dead letters that are now in other queues, in order of arrival there, except those in flight.
+    /// The limits work as in [`Self::messages`].
     pub fn dead_letters(
         &self,
         name: &TubeName,
@@ -142,7 +153,7 @@ impl Machine {
         filter: impl Fn(&MessageView) -> bool,
     ) -> Option<MessageViewPage> {
         let source = self.queue_named(name)?;
-        // A cursor from a node of the previous release names a place in another order.
+        // A node of the previous release lists in a different order, so a cursor in its format restarts the listing.
         let from = cursor
             .filter(|given| given.message_group == 0 && given.primary == 0)
             .unwrap_or_default();

@@ -1,4 +1,11 @@
-//! Memos: what requests stood for, so that a repeated one has no second effect.
+//! Deduplication records, which keep a repeated request or message from taking effect twice (design 16.5).
+//!
+//! A record is stored under a hash of the client's idempotency key or deduplication ID, mixed with the identity of the
+//! queue. It lists the messages that the original sent or pulled. The lookup and the command that it guards are one
+//! atomic step, so a retry through any node finds the record.
+//!
+//! Lookups ignore an expired record, so it can be removed lazily. Sends and pulls remove a few, as do puts when memory
+//! is full. From feature level 4, a timer removes the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +17,10 @@ use crate::{
     managed::{DedupRecord, IdempotencyKey},
 };
 
-/// Expired memos are removed at multiples of this many milliseconds, so that they cause few log entries.
+/// The timer removes expired records only at multiples of this interval, so that it causes few log entries.
 const SWEEP_INTERVAL_MS: u64 = 5_000;
 
-/// All memos, by what they are asked for and by their end.
+/// The deduplication records of all queues, indexed by hash and by expiry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct DedupTable {
     pub(super) by_hash: BTreeMap<[u64; 2], DedupRecord>,
@@ -47,7 +54,7 @@ impl DedupTable {
 }
 
 impl Machine {
-    /// What this queue remembers under that name, if it has not ended.
+    /// Returns the record stored under `hash`, unless it has expired.
     pub(super) fn dedup_record(&self, hash: [u64; 2]) -> Option<&DedupRecord> {
         let record = self.dedup_records.get(hash)?;
         (record.expires_at > self.meta.now).then_some(record)
@@ -82,20 +89,21 @@ impl Machine {
         }
     }
 
-    /// When the oldest memo is removed, unless a command removes it first. Below level 4 only commands do.
+    /// Returns when the timer next removes an expired record. Below feature level 4 there is no timer, and only
+    /// commands remove them.
     pub(in super::super) fn next_dedup_sweep(&self) -> Option<Timestamp> {
         let (expires_at, _) = self
             .dedup_records
             .by_expiry
             .first()
             .filter(|_| self.at_level_4())?;
-        // A memo without an end overflows.
+        // A record without an expiry has `u64::MAX`, which overflows here and yields `None`.
         let at = expires_at.0.checked_next_multiple_of(SWEEP_INTERVAL_MS);
         at.map(Timestamp)
     }
 
-    /// Forgets memos that have ended, the oldest of the whole cluster first. Called with twice as many as
-    /// a command can make, so that they never pile up.
+    /// Removes up to `limit` expired records of any queue, oldest first. Sends and pulls pass twice the number of
+    /// records that they can add, so that expired records do not accumulate.
     pub(in super::super) fn remove_expired_dedup(&mut self, limit: usize) {
         for _ in 0..limit {
             match self.dedup_records.by_expiry.first() {
@@ -108,8 +116,10 @@ impl Machine {
         }
     }
 
-    /// The name under which a request is remembered, with its fingerprint. Keys belong to their caller from level 3, but
-    /// one that was recorded earlier still matches until it expires.
+    /// Returns the key of a request's deduplication record, and the request's fingerprint.
+    ///
+    /// From feature level 3, idempotency keys are scoped to their caller. An existing record under the unscoped key
+    /// still matches until it expires, so that a retry across the upgrade is recognized.
     pub(super) fn request_dedup_key(
         &self,
         tube: TubeId,
@@ -123,7 +133,8 @@ impl Machine {
         (key, idempotency_key.fingerprint)
     }
 
-    /// The name of a memo of this queue: a queue that was made again remembers nothing.
+    /// Mixes the queue's salt and tube ID into a hash. Queues therefore do not share records, and a recreated queue
+    /// does not find those of its predecessor.
     pub(super) fn dedup_key(&self, tube: TubeId, hash: [u64; 2]) -> [u64; 2] {
         let salt = self
             .managed(tube)
@@ -133,7 +144,7 @@ impl Machine {
     }
 }
 
-/// What a memo weighs, in ready jobs.
+/// Returns the number of jobs that a record counts as in the memory limit.
 pub(super) fn record_weight(record: &DedupRecord) -> u64 {
     let messages = u64::try_from(record.messages.len()).unwrap_or(u64::MAX);
     1_u64.saturating_add(messages / 8)

@@ -1,5 +1,9 @@
-//! Deleting a queue. Everything that can refuse it is checked first. Its messages then go as due events, a
-//! bounded number with each entry, so the deletion depends on no particular node.
+//! Deletes a queue, optionally with its messages (ADR 0016).
+//!
+//! The command checks all conditions before it changes anything. It removes an empty queue at once. Otherwise it marks
+//! the queue as closed and being deleted, and the queue's retention timer then deletes the messages, a bounded number
+//! per log entry. The mark and the timer are replicated, so the deletion finishes even if the node that requested it
+//! fails.
 
 use super::{super::Machine, RemovalReason};
 use crate::{
@@ -8,7 +12,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Makes a queue a plain tube again, which ends if nothing else keeps it.
+    /// Turns a queue back into a plain tube, at once or after deleting its messages. The tube is then removed too,
+    /// unless it is still in use.
     pub(in super::super) fn drop_queue(
         &mut self,
         command: &DropQueue,
@@ -49,7 +54,7 @@ impl Machine {
         ManagedReply::QueueDropped
     }
 
-    /// Deletes one waiting message or, after the last, those in flight and the queue itself.
+    /// Deletes one message that is not in flight. If none is left, deletes the messages in flight and the queue itself.
     pub(super) fn continue_deletion(&mut self, tube: TubeId, out: &mut Outcome) {
         let waiting = self.tubes.get(tube).and_then(|tube| {
             self.peek_ready(&tube.name)
@@ -58,7 +63,8 @@ impl Machine {
         });
         if let Some(job) = waiting {
             self.remove_message(job, RemovalReason::Deleted);
-            // Moving with the time lets other due events run between the portions.
+            // Setting the timer to the current time lets timers that were due earlier fire before the deletion
+            // continues.
             self.set_retention_check(tube, self.meta.now);
             return;
         }

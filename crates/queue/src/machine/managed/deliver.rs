@@ -1,4 +1,8 @@
-//! Handing messages out to those who pull.
+//! Pulls, which deliver a batch of messages to a worker or block until one is ready.
+//!
+//! A blocked pull waits in the same wait queues as a blocked `reserve`. A pull with an idempotency key leaves a
+//! deduplication record, which names the blocked session or lists the delivered messages. A retry through any node then
+//! replaces the blocked pull or receives the same messages, so that a lost reply does not strand them (design 16.5).
 
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName, limits};
 
@@ -18,13 +22,14 @@ use crate::{
     },
 };
 
-/// How long a pull is remembered by its name when its last lease is over, in milliseconds. Below level 4 only.
+/// Below feature level 4, a pull's deduplication record expires this long after the latest deadline of its leases.
 const REPLAY_MS: u64 = 60_000;
 
 impl Machine {
-    /// Hands out what is ready, or waits for it. The same request again, from wherever: if the first one
-    /// still waits the new one waits in its place; if it was served, the new one gets those of its leases
-    /// that still run.
+    /// Delivers ready messages, or blocks the session until there are some.
+    ///
+    /// A retry with the same idempotency key replaces the original pull if that is still blocked. If the original was
+    /// served, the retry receives those of its messages that are still in the same delivery.
     pub(in super::super) fn pull(
         &mut self,
         session: SessionId,
@@ -54,7 +59,8 @@ impl Machine {
                 }) => self.finish_blocked_reserve(earlier_session, CommandReply::TimedOut, out),
                 Some(record) => return reply(ManagedReply::Pulled(self.replay_leases(&record))),
                 None if self.has_memory(1, limits::JOB_MEMORY_BYTES, MemoryPurpose::Delivery) => {}
-                // Only pulls free memory, so this one is served without a record.
+                // Memory is full, but workers must be able to drain the queue to free it. Serve the pull without a
+                // deduplication record.
                 None if self.at_level_3() => dedup_key = None,
                 None => return reply(ManagedReply::Refused(QueueError::MemoryFull)),
             }
@@ -85,6 +91,7 @@ impl Machine {
         CommandStatus::Blocked
     }
 
+    /// Delivers the message `id` ahead of its turn, if the queue can deliver now and the message is eligible.
     fn pull_by_id(
         &mut self,
         tube: TubeId,
@@ -109,7 +116,8 @@ impl Machine {
         })
     }
 
-    /// Whether a message is ready and its key allows it to start.
+    /// Returns whether a message is ready and its key allows it to be delivered. Does not check the limits of the whole
+    /// queue.
     pub fn is_eligible(&self, id: JobId) -> bool {
         let is_fifo = self.queue_of(id).is_some_and(|tube| self.is_fifo(tube));
         let may_start = |message_group| {
@@ -122,8 +130,8 @@ impl Machine {
             && self.message_group_of(id).is_none_or(may_start)
     }
 
-    /// The ready messages of a queue that need not wait for an earlier one, each with its deliveries so far. The
-    /// first message of a key may appear twice.
+    /// Returns a queue's ready messages with their delivery counts. If keys are ordered, the messages behind the head
+    /// of a key, and those of a blocked key, are left out. A head may appear twice.
     pub fn delivery_candidates(
         &self,
         name: &TubeName,
@@ -144,7 +152,7 @@ impl Machine {
         all.filter_map(|ready_key| Some((ready_key.job, self.jobs.get(ready_key.job)?.reserves)))
     }
 
-    /// Those of a served request's leases that still run.
+    /// Returns the messages of an earlier pull that are still in flight with the same attempt number.
     fn replay_leases(&self, record: &DedupRecord) -> Vec<PulledMessage> {
         let is_active = |item: &&DedupItem| {
             self.reservations.contains_key(&item.job)
@@ -189,9 +197,11 @@ impl Machine {
         self.block(session, std::slice::from_ref(tube), until, Some(options));
     }
 
-    /// Hands out ready messages of a queue, best first, as many as were asked for. Beyond the first of
-    /// each, those who waited get a bounded number together in one entry: the end of a pause must not move
-    /// a whole backlog in one step.
+    /// Reserves ready messages for a pull, in delivery order, up to its limits.
+    ///
+    /// The first message is exempt from the byte limit. Beyond their first messages, all pulls in one log entry
+    /// together get at most [`limits::PULLED_PER_ENTRY_MAX`], so that the end of a pause cannot deliver a whole backlog
+    /// in one step.
     pub(in super::super) fn deliver(
         &mut self,
         tube: TubeId,
@@ -273,7 +283,8 @@ impl Machine {
         );
     }
 
-    /// A delivery of a message begins.
+    /// Updates a queue's totals, rate limiter and deduplication state for a delivery that has begun. Does nothing for a
+    /// plain tube.
     pub(in super::super) fn on_delivery_started(
         &mut self,
         job: JobId,
@@ -301,7 +312,7 @@ impl Machine {
         }
     }
 
-    /// Sessions that wait for messages of this queue with a pull.
+    /// Returns the sessions that are blocked in a pull from this queue.
     pub(super) fn blocked_pulls(&self, name: &TubeName) -> Vec<SessionId> {
         self.incarnations
             .iter()
@@ -322,7 +333,7 @@ impl Machine {
     }
 }
 
-/// A lease belongs to no session.
+/// Returns the holder of a pull's reservations. A lease belongs to no session, which the default session ID represents.
 fn holder_for(lease: bool, session: SessionId) -> SessionId {
     match lease {
         true => SessionId::default(),

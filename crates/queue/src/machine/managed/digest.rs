@@ -1,5 +1,7 @@
-//! Rows of queues in the digest. Numbers of kinds and the order of fields never change; a field that is
-//! added later is hashed only where it is not its default.
+//! Hashes the rows of managed queues for the state digest.
+//!
+//! Replicas of different releases compare digests, so the kind numbers and the order of fields must never change. A
+//! field that was added later is hashed only if it differs from its default, which preserves the hashes of older rows.
 
 use trellis_types::TubeName;
 
@@ -13,7 +15,7 @@ use crate::{
     },
 };
 
-/// Hashes a row that only queues have; 0 for any other.
+/// Returns the hash of a row of managed-queue state, or 0 for any other row.
 pub(in super::super) fn fingerprint(row: &Row) -> u64 {
     let mut hash;
     match row {
@@ -73,7 +75,7 @@ pub(in super::super) fn fingerprint(row: &Row) -> u64 {
     hash.finish()
 }
 
-/// What a wait has beside its tubes if it is a pull.
+/// Adds the options of a blocked pull to the hash of its row.
 pub(in super::super) fn hash_pull_options(options: &PullOptions, hash: &mut RowHasher) {
     hash.write_pair(options.messages_max, u32::from(options.lease));
     hash.write_u64(options.bytes_max);
@@ -256,7 +258,7 @@ fn hash_segment(segment: &HistorySegment, hash: &mut RowHasher) {
     hash.write_u64(segment.hash);
 }
 
-/// What a history record adds to the hash of its segment.
+/// Returns the value that a history record adds to the hash of its segment.
 pub(super) fn record_fingerprint(record: &HistoryRecord) -> u64 {
     let mut hash = RowHasher::new(16);
     hash.write_u64(record.job.0);

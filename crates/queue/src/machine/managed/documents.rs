@@ -1,5 +1,7 @@
-//! Small named values that nobody looks into here. A writer names the version that he knows, so of two
-//! who change one at the same time one is told that he came second.
+//! Documents: small named values, such as tokens and schedules, that are opaque to the state machine (design 16.6).
+//!
+//! A write is a compare-and-swap on the document's version, so of two concurrent writers only one succeeds. A write can
+//! also send a message in the same step. This lets a schedule record a run and send its message exactly once.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,7 @@ use crate::{
     },
 };
 
-/// All documents, by their numbers and by their names.
+/// All documents, indexed by ID and by kind and name.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct DocumentTable {
     by_id: BTreeMap<DocumentId, Document>,
@@ -37,7 +39,7 @@ impl DocumentTable {
         self.by_name.get(&(kind, name.to_owned())).copied()
     }
 
-    /// False if there is one of this number or name.
+    /// Returns false if the ID, or the name within its kind, was already in use.
     pub(super) fn insert(&mut self, id: DocumentId, document: Document) -> bool {
         let name = (document.kind, document.name.clone());
         self.by_name.insert(name, id).is_none() && self.by_id.insert(id, document).is_none()
@@ -55,7 +57,8 @@ impl DocumentTable {
 }
 
 impl Machine {
-    /// Why another document of this size would be refused now, if it would.
+    /// Returns the error with which the creation of a document of this size would fail now, if any. Assumes a kind that
+    /// may not use the memory headroom.
     pub fn new_document_error(&self, name: &str, value_bytes: usize) -> Option<QueueError> {
         self.document_error(document_bytes(name, value_bytes), MemoryPurpose::Growth)
     }
@@ -84,7 +87,8 @@ impl Machine {
         let old_bytes = old_bytes.map_or(0, stored_document_bytes);
         let value = command.value.as_ref();
         let new_bytes = value.map_or(0, |value| document_bytes(&command.name, value.len()));
-        // Adf cannot pull over HTTP without a document, and a new worker may need a token.
+        // Workers must be able to drain a full cluster. An Adf pull over HTTP needs a document, and a new worker may
+        // need a token.
         let (charged, purpose) = match command.kind {
             DocumentKind::Pull => (0, MemoryPurpose::Delivery),
             DocumentKind::Token => (new_bytes, MemoryPurpose::Delivery),
@@ -127,7 +131,7 @@ impl Machine {
                 kind: command.kind,
                 name: command.name.clone(),
                 version,
-                // A slice would keep the whole log entry in memory.
+                // Copy the value, because a slice would keep the whole log entry in memory.
                 value: Bytes::copy_from_slice(value),
             },
         );

@@ -1,10 +1,13 @@
-//! Retention from feature level 4: no message is delivered after its retention period, and it is discarded soon.
+//! Enforces retention from feature level 4: no message is delivered after its retention period, and an expired one is
+//! discarded promptly.
 //!
-//! A queue with a retention period indexes all its waiting messages by the start of that period, and has one timer for
-//! the oldest. An entry runs a bounded number of timers, so expired messages can remain for a few entries. Deliveries
-//! therefore check the age too. A message in flight is not in the index, and is discarded when its delivery ends.
+//! A queue with a retention period indexes its waiting messages, meaning all that are not in flight, by the start of
+//! that period. It has one timer, for the oldest. A log entry fires a bounded number of timers, so expired messages can
+//! remain for several entries, and deliveries therefore check the age too. A message that expires in flight can still
+//! be acknowledged. If its delivery ends in any other way, it is discarded.
 //!
-//! The index and the timer are derived from the rows. A message must leave the index before its start changes.
+//! The index and the timer are derived from the rows. A message must be removed from the index before its retention
+//! start changes.
 
 use std::collections::BTreeSet;
 
@@ -23,17 +26,18 @@ use super::{
 };
 use crate::{DiscardReason, Outcome, TubeId};
 
-/// The waiting messages of a queue that has a retention period.
+/// Indexes a queue's waiting messages by age, so that they can be expired.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct AgeIndex {
-    /// By the start of their retention period.
+    /// Sorted by the start of their retention period.
     messages: BTreeSet<(Timestamp, JobId)>,
-    /// When the first of them expires.
+    /// When the oldest message expires.
     timer: Option<Timestamp>,
 }
 
 impl Machine {
-    /// The job that a reserve would get from this tube. An expired one blocks the tube until its timer has run.
+    /// Returns the job that a reserve would get from this tube. If the first message has expired, the tube delivers
+    /// nothing until the timer has discarded it.
     pub(in super::super) fn next_to_deliver(&self, tube: &Tube) -> Option<ReadyKey> {
         tube.first_deliverable().filter(|ready_key| {
             let timer = tube
@@ -44,7 +48,7 @@ impl Machine {
         })
     }
 
-    /// Whether a message has exceeded its retention period. Always false below level 4.
+    /// Returns whether a message has exceeded its retention period. Always false below feature level 4.
     pub(in super::super) fn is_expired(&self, job: JobId) -> bool {
         let end = || {
             let retention = self.retention_of(self.jobs.get(job)?.tube)?;
@@ -66,13 +70,13 @@ impl Machine {
     }
 
     pub(in super::super) fn expire(&mut self, job: JobId, out: &mut Outcome) {
-        // It may have blocked the messages behind it.
+        // The expired message may have blocked the delivery of later ones.
         self.queues_to_dispatch.extend(self.queue_of(job));
         self.report_discard(job, DiscardReason::Expired, out);
         self.remove_message(job, RemovalReason::Expired);
     }
 
-    /// Runs the timer of a queue.
+    /// Discards the queue's oldest waiting message. Called when the queue's expiry timer fires.
     pub(in super::super) fn expire_oldest(&mut self, tube: TubeId, out: &mut Outcome) {
         let oldest = self
             .managed(tube)
@@ -82,7 +86,7 @@ impl Machine {
         }
     }
 
-    /// Discards the messages that expired during a delivery which has now ended.
+    /// Discards the messages that expired during a delivery that has now ended.
     pub(super) fn expire_returned_messages(&mut self, out: &mut Outcome) {
         for job in std::mem::take(&mut self.returned_expired) {
             if self.is_expired(job) {
@@ -91,7 +95,8 @@ impl Machine {
         }
     }
 
-    /// Adds a waiting message to the index of its queue, or removes it. Does nothing for any other job.
+    /// Adds a waiting message to its queue's age index if `present` is set, and removes it otherwise. Ignores messages
+    /// in flight, and tubes without an index.
     pub(in super::super) fn index_age(&mut self, job: JobId, present: bool) {
         let waiting = self
             .jobs
@@ -114,7 +119,8 @@ impl Machine {
         self.set_expiry_timer(tube);
     }
 
-    /// Follows a change of a queue's retention period. Reads all its messages if it had none.
+    /// Builds or drops the age index and resets the timer after the retention period has changed. Building the index
+    /// scans all waiting messages.
     pub(super) fn reindex_ages(&mut self, id: TubeId) {
         let has_retention = self.retention_of(id).is_some();
         self.set_expiry_timer(id);
@@ -138,7 +144,7 @@ impl Machine {
         self.set_expiry_timer(id);
     }
 
-    /// As [`Self::reindex_ages`], for all queues.
+    /// Calls [`Self::reindex_ages`] for every queue.
     pub(in super::super) fn reindex_all_ages(&mut self) {
         let queues = self.tubes.iter().filter(|(_, tube)| tube.managed.is_some());
         for tube in queues.map(|(id, _)| id).collect::<Vec<_>>() {

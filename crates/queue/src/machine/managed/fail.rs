@@ -1,4 +1,8 @@
-//! Failing and dying: the only way to a retry or to death.
+//! Failed deliveries: retries with exponential backoff, dead-lettering, and moves between queues (design 16.2).
+//!
+//! A failure is counted, and the message is delayed for its next attempt, in one step. A message that has exhausted its
+//! retries, or that a worker rejects, is *dead*. It moves to the dead-letter queue or, if there is none, is buried or
+//! dropped according to the policy.
 
 use trellis_types::{
     JobId, TubeName,
@@ -14,18 +18,18 @@ use crate::{
     },
 };
 
-/// How a delivery failed.
+/// The details of a failed delivery.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Failure<'a> {
-    /// Milliseconds that the message stays away at least.
+    /// The minimum delay before the next attempt. A longer backoff takes precedence.
     pub(in super::super) delay_ms: u64,
-    /// In the worker's words.
+    /// The error text to store with the message. May be empty.
     pub(in super::super) error: &'a str,
 }
 
 impl Machine {
-    /// A delivery of a message failed. It is tried again later, or dies if that was once too often.
-    /// `change` alters its header before anybody can get it.
+    /// Counts a failure, and then either requeues the message with a backoff or dead-letters it. `update` modifies the
+    /// job before any waiter can receive it.
     pub(in super::super) fn fail_delivery(
         &mut self,
         id: JobId,
@@ -62,9 +66,10 @@ impl Machine {
         self.requeue(id, backoff, update, out);
     }
 
-    /// How long a message rests after so many failures: twice as long each time, up to a bound, and a
-    /// fifth more or less, so that those that failed together don't come back together. The same on every
-    /// node.
+    /// Returns the delay before the next attempt. It doubles with each failure up to the policy's maximum.
+    ///
+    /// A jitter of ±20% is then applied, so that messages that failed together are not retried together. The jitter is
+    /// a hash of the queue's salt, the message ID and the failure count, so all nodes compute the same delay.
     fn backoff_ms(&self, tube: TubeId, job: JobId, failures: u32) -> u64 {
         let Some(managed) = self.managed(tube) else {
             return 0;
@@ -83,8 +88,8 @@ impl Machine {
         backoff.saturating_mul(jitter_per_mille) / 1_000
     }
 
-    /// A message will not be tried again: in one step it goes to the dead-letter queue, is laid aside, or
-    /// is gone, as its queue's policy says.
+    /// Ends a message's attempts in its queue. Moves it to the dead-letter queue or, if there is none, buries or drops
+    /// it according to the policy.
     pub(super) fn dead_letter(
         &mut self,
         id: JobId,
@@ -95,7 +100,7 @@ impl Machine {
         let Some(tube) = self.queue_of(id) else {
             return;
         };
-        // A dead-letter queue would deliver it after its retention period.
+        // Discard an expired message, because a dead-letter queue would deliver it after its retention period.
         if self.is_expired(id) {
             self.expire(id, out);
             return;
@@ -148,7 +153,8 @@ impl Machine {
                 self.remove_job(id);
             }
             Some(ExhaustedAction::Bury) | None => {
-                // A dead letter keeps its source, so that it can still be redriven.
+                // From feature level 3, a dead letter from another queue keeps its original source, so that it can
+                // still be redriven.
                 if !self.at_level_3()
                     || self
                         .dead_letter_source(id)
@@ -171,8 +177,8 @@ impl Machine {
             .extend(tube.map(|tube| (tube.name.clone(), id, reason)));
     }
 
-    /// Moves a message behind all others of another queue, or tube, as one that has never failed. Its id,
-    /// its attempts and its body stay.
+    /// Moves a message to the back of another queue or tube, and resets its failure count. Its ID, attempt number and
+    /// body are unchanged.
     pub(super) fn move_message(
         &mut self,
         id: JobId,
@@ -185,7 +191,7 @@ impl Machine {
             return;
         };
         let source = job.tube;
-        // A plain tube has no timeout to follow.
+        // A plain tube has no processing timeout to follow, so a job that moves there needs a fixed TTR.
         let ttr = match self.managed(target) {
             Some(_) => job.ttr,
             None => self.ttr_of(job),
@@ -226,7 +232,8 @@ impl Machine {
         self.remove_tube_if_unused(source);
     }
 
-    /// A job stands in another tube: its bytes go along, and its key if that is a queue, too.
+    /// Updates the byte counts and the memory accounting for a job that has changed tubes. The job keeps its key if the
+    /// target is a queue, and loses its attributes otherwise.
     pub(in super::super) fn on_job_moved(&mut self, id: JobId, source: TubeId, target: TubeId) {
         let bytes = self.jobs.get(id).map_or(0, |job| u64::from(job.body_bytes));
         if let Some(tube) = self.tubes.get_mut(source) {
@@ -249,7 +256,7 @@ impl Machine {
         }
     }
 
-    /// What is special about a message, to be changed. It begins with nothing.
+    /// Returns a message's attributes for modification, creating empty ones if necessary, and marks their row dirty.
     pub(super) fn attributes_mut(&mut self, id: JobId) -> &mut Attributes {
         self.mark_dirty(Key::Attributes(id));
         if !self.attributes.contains_key(&id) {
@@ -258,7 +265,7 @@ impl Machine {
         self.attributes.entry(id).or_default()
     }
 
-    /// What was special about a message that is gone from its queue.
+    /// Removes the attributes of a message that no longer exists or has moved to a plain tube.
     pub(in super::super) fn drop_attributes(&mut self, id: JobId) {
         if !self.attributes.contains_key(&id) {
             return;
@@ -272,7 +279,7 @@ impl Machine {
         }
     }
 
-    /// A second message of the same may come again, unless its window must run out.
+    /// Allows the message's deduplication ID to be used again, unless its mode is [`DedupMode::FullWindow`].
     pub(in super::super) fn release_dedup(&mut self, id: JobId) {
         let dedup = self
             .attributes
@@ -283,7 +290,7 @@ impl Machine {
         }
     }
 
-    /// As [`Self::forget_dedup`], in any mode.
+    /// Like [`Self::release_dedup`], but for every mode.
     pub(super) fn clear_dedup(&mut self, id: JobId) {
         let Some((dedup, _)) = self
             .attributes
@@ -293,7 +300,8 @@ impl Machine {
             return;
         };
         self.attributes_mut(id).dedup = None;
-        // This one may have outlived its time, and the name belong to a younger message.
+        // The message may have outlived its window, and the record may now belong to a newer message with the same
+        // deduplication ID.
         let first = self
             .dedup_record(dedup)
             .and_then(|dedup| dedup.messages.first());

@@ -1,4 +1,12 @@
-//! Whether a delivery that ends without a settlement counts against its message (docs/adr/0015).
+//! Decides whether a timeout or a broken connection counts as a failure of the message (ADR 0015).
+//!
+//! The cause may be a cluster fault rather than the worker, and counting it could drop a message on its last attempt.
+//! From feature level 3, a fault is therefore recorded by saving the next sequence number in `fault_sequence`, for the
+//! whole cluster or, from level 4, for one queue. A reservation with a lower sequence number overlapped the fault. It
+//! is *excused*: if it is abandoned, its message becomes ready without a failure.
+//!
+//! The leader notices a fault only after it has begun, possibly after a deadline. A delivery therefore times out only
+//! once the leader has confirmed that it has recorded all faults up to that deadline.
 
 use std::collections::BTreeSet;
 
@@ -18,12 +26,12 @@ pub(in super::super) enum AbandonReason {
 }
 
 impl Machine {
-    /// Whether a cluster fault may have kept the worker from settling this message.
+    /// Returns whether a cluster fault may have prevented the worker from settling the message.
     fn is_interrupted(&self, job: JobId) -> bool {
         let Some(reservation) = self.reservations.get(&job).filter(|_| self.at_level_3()) else {
             return false;
         };
-        // The settlement of a lease can be stuck at any node.
+        // A lease can be settled through any node, so any suspended node may have lost its settlement.
         let is_involved = |incarnation| {
             is_lease(reservation.holder) || incarnation == reservation.holder.incarnation
         };
@@ -36,13 +44,13 @@ impl Machine {
                 .any(|(incarnation, state)| state.suspended && is_involved(*incarnation))
     }
 
-    /// Whether the leader has to record faults in the log.
+    /// Returns whether the leader must record cluster faults in the log.
     pub fn records_faults(&self) -> bool {
         self.at_level_3() && self.counts.queues > 0
     }
 
-    /// The earliest timeout, if it still needs
-    /// [`LeaderCommand::ConfirmHealth`](crate::LeaderCommand::ConfirmHealth) to take effect.
+    /// Returns the earliest delivery timeout, if it cannot fire until a
+    /// [`LeaderCommand::ConfirmHealth`](crate::LeaderCommand::ConfirmHealth) covers it.
     pub fn next_unconfirmed_timeout(&self) -> Option<Timestamp> {
         let (at, _) = self.timers.delivery_timeouts.first()?;
         Some(*at).filter(|at| *at > self.meta.health_confirmed)
@@ -72,7 +80,7 @@ impl Machine {
         }
     }
 
-    /// Ends a delivery. It is a failure unless the cluster may have kept the worker from settling it.
+    /// Ends a delivery that the worker did not settle. This counts as a failure unless a cluster fault excuses it.
     pub(in super::super) fn abandon(
         &mut self,
         id: JobId,
@@ -98,7 +106,8 @@ impl Machine {
         self.fail_delivery(id, Failure { delay_ms: 0, error }, update, out);
     }
 
-    /// The index that has the deadlines of this tube's holds.
+    /// Returns the timer index for this tube's reservations. From feature level 3, queues have their own, because their
+    /// timeouts need the leader's confirmation.
     pub(in super::super) fn deadline_index(
         &mut self,
         tube: TubeId,
@@ -109,7 +118,7 @@ impl Machine {
         }
     }
 
-    /// Moves deadlines to the right index after a tube has become a queue or the level has risen.
+    /// Moves deadlines to the right timer index after a tube has become a queue or the feature level has risen.
     pub(super) fn reindex_deadlines(&mut self) {
         for (at, job) in std::mem::take(&mut self.timers.ttr) {
             if let Some(tube) = self.jobs.get(job).map(|job| job.tube) {

@@ -1,5 +1,12 @@
-//! Assigns history records to segments, and deletes the oldest segments (docs/adr/0019). The records themselves go to
-//! the store, and `apply` never reads them.
+//! Bookkeeping for message history (ADR 0019).
+//!
+//! History must not grow in memory, and `apply` cannot read the disk. `apply` therefore passes the records to the store
+//! and never reads them back. It keeps only a summary of each *segment*: a sequence of one queue's records that are
+//! deleted together.
+//!
+//! A new record goes into the queue's newest segment, or starts a new one. The oldest segment is deleted when the queue
+//! exceeds its age or size limit, or when all history together exceeds the disk budget that the leader has set. One
+//! timestamp per queue, `history_complete_since`, marks the time up to which records may be missing.
 
 use std::collections::BTreeMap;
 
@@ -19,28 +26,31 @@ use crate::{
     },
 };
 
-/// A segment is closed at this fraction of a queue's limits.
+/// A new segment starts when the newest one has reached 1/32 of the queue's age limit or size limit.
 const SEGMENTS_PER_LIMIT: u64 = 32;
 
-/// Each deleted segment costs the store a range deletion.
+/// A segment stays open for at least this long unless it is full, because deleting a segment costs the store a range
+/// deletion.
 const SEGMENT_MS_MIN: u64 = 1_000;
 
-/// Changed limits can leave many small segments. Beyond this number, the newest one keeps growing.
+/// When a queue has this many segments, the newest one keeps growing. Changes to the limits could otherwise leave many
+/// small segments.
 const SEGMENTS_MAX: usize = 80;
 
-/// The most segments that one command deletes for lack of disk space. The leader repeats it.
+/// The maximum number of segments that one call deletes to meet the disk budget. The leader repeats its command if more
+/// must go.
 const SEGMENTS_PER_TRIM_MAX: usize = 1_000;
 
-/// The size of a record, or of an index entry, without its texts.
+/// The accounted sizes of a record and of an index entry, without their strings.
 const RECORD_BYTES: usize = 96;
 const INDEX_BYTES: usize = 32;
 
-/// The segments of one queue.
+/// The history segments of one queue.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct QueueHistory {
     pub(super) segments: BTreeMap<u64, HistorySegment>,
     bytes: u64,
-    /// When the oldest one expires.
+    /// When the oldest segment expires.
     expires_at: Option<Timestamp>,
 }
 
@@ -49,7 +59,7 @@ impl Machine {
         self.history_limits(tube).is_some()
     }
 
-    /// The age in milliseconds and the size up to which a queue keeps records.
+    /// Returns the queue's maximum history age in milliseconds and size in bytes, or `None` if it keeps no history.
     fn history_limits(&self, tube: TubeId) -> Option<(u64, u64)> {
         let policy = &self.managed(tube)?.config.policy;
         let bytes = policy
@@ -58,14 +68,14 @@ impl Machine {
         Some((policy.history?.as_ms(), bytes))
     }
 
-    /// Hands the records of this entry to the store.
+    /// Assigns the current entry's records to segments, and emits them as changes for the store.
     pub(in super::super) fn emit_history_records(&mut self, out: &mut Outcome) {
         let mut body_bytes_kept = 0_u64;
         for (tube, mut record) in std::mem::take(&mut self.report.records) {
             let Some((_, bytes_max)) = self.history_limits(tube) else {
                 continue;
             };
-            // The history of a queue that is being deleted is about to go too.
+            // Drop the record if the queue and its history are being deleted, or if the disk budget is zero.
             let is_deleting = self
                 .managed(tube)
                 .is_some_and(|managed| managed.config.deleting);
@@ -138,7 +148,8 @@ impl Machine {
         })
     }
 
-    /// Deletes the segments that exceed the limits of their queue, or all if it keeps no history.
+    /// Deletes the segments that exceed the queue's limits, or all segments if it keeps no history. Then updates the
+    /// expiry timer.
     pub(in super::super) fn trim_history(&mut self, tube: TubeId) {
         let limits = self.history_limits(tube);
         let expires_at = loop {
@@ -159,7 +170,7 @@ impl Machine {
         self.set_history_timer(tube, expires_at);
     }
 
-    /// Deletes the oldest segments of any queue while all together exceed what the disks have room for.
+    /// Deletes the oldest segments, of any queue, while the total size of history exceeds the disk budget.
     pub(in super::super) fn trim_history_to_budget(&mut self) {
         let budget = self.meta.history_bytes_max.unwrap_or(u64::MAX);
         for _ in 0..SEGMENTS_PER_TRIM_MAX {
@@ -194,7 +205,7 @@ impl Machine {
         self.set_history_timer(tube, None);
     }
 
-    /// Records up to this time may be missing.
+    /// Records that the queue's history may be incomplete up to `until`.
     pub(super) fn record_history_gap(&mut self, tube: TubeId, until: Timestamp) {
         self.mark_dirty(Key::Counters(tube));
         if let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) {
@@ -220,7 +231,10 @@ impl Machine {
         tubes.filter(|tube| self.keeps_history(*tube)).collect()
     }
 
-    /// A new cluster lacks what the old one did last. The first ID counts too, because a backup can predate it.
+    /// Stores the cluster ID and, if it has changed, records a gap in the history of every queue that keeps one.
+    ///
+    /// A restored or recovered cluster may lack the last records of the old one. Setting the first ID also counts as a
+    /// change, because the state may come from a backup that predates it.
     pub(in super::super) fn set_history_cluster_id(&mut self, cluster: u64) {
         if !self.at_level_3() {
             return;
@@ -233,12 +247,13 @@ impl Machine {
         }
     }
 
-    /// See [`Setting::ArchiveCluster`](crate::Setting::ArchiveCluster).
+    /// See [`Setting::HistoryClusterId`](crate::Setting::HistoryClusterId).
     pub fn history_cluster_id(&self) -> u64 {
         self.meta.history_cluster_id
     }
 
-    /// Makes all history a gap, because a backup has no records. Returns the rows that changed.
+    /// Deletes all segments and records a gap up to now. A restore calls this, because a backup contains no history
+    /// records. Returns the keys of the changed rows.
     pub fn discard_history(&mut self) -> Vec<Key> {
         for tube in self.queues_with_history() {
             self.clear_history(tube);
@@ -259,7 +274,7 @@ impl Machine {
         })
     }
 
-    /// Takes the rows in ascending order, once their queues are loaded.
+    /// Loads a segment. The caller must load the queues first, and pass the segments in ascending order.
     pub(super) fn load_segment(&mut self, row: &HistorySegmentRow) -> Result<(), LoadError> {
         let (tube, number, segment) = (row.tube, row.number, row.segment);
         let invalid = || format!("history segment {number} does not belong to a queue");
@@ -283,7 +298,7 @@ impl Machine {
         Ok(())
     }
 
-    /// What a queue has kept; `None` if it keeps no history.
+    /// Returns the size and completeness of a queue's history, or `None` if it keeps no history.
     pub fn history(&self, name: &TubeName) -> Option<HistoryView> {
         let tube = self
             .queue_named(name)
@@ -296,7 +311,8 @@ impl Machine {
         })
     }
 
-    /// The number of records in those segments of a queue that `policy` would have begun to delete at this time.
+    /// Counts the records in the segments that exceed the size limit of `policy`, or whose first record is too old for
+    /// it at `at`. This previews a policy change.
     pub fn count_history_over_limits(
         &self,
         name: &TubeName,
@@ -318,14 +334,14 @@ impl Machine {
         over_limits.fold(0, |sum, (_, segment)| sum.saturating_add(segment.records))
     }
 
-    /// The segments of a queue by number, oldest first.
+    /// Returns a queue's segments with their numbers, oldest first.
     pub fn history_segments(&self, name: &TubeName) -> Vec<(u64, HistorySegment)> {
         let managed = self.queue_named(name).and_then(|tube| self.managed(tube));
         let segments = managed.into_iter().flat_map(|item| &item.history.segments);
         segments.map(|(number, item)| (*number, *item)).collect()
     }
 
-    /// The segments of all queues that can have records of a message.
+    /// Returns the queue name and number of each segment that may contain records of the message.
     pub fn segments_covering(&self, job: JobId) -> Vec<(TubeName, u64)> {
         let queues = self.timers.history_expiries.iter();
         let queues = queues.filter_map(|(_, tube)| self.tubes.get(*tube));
@@ -340,13 +356,14 @@ impl Machine {
             .collect()
     }
 
-    /// The size of the history of all queues, and the limit that the leader has set for it.
+    /// Returns the total size of all history, and the disk budget if the leader has set one.
     pub fn history_bytes(&self) -> (u64, Option<u64>) {
         (self.counts.history_bytes, self.meta.history_bytes_max)
     }
 }
 
-/// About what the store writes for a record. The sizes are constants of feature level 3.
+/// Estimates the bytes that the store writes for a record. All replicas must compute the same value, so the formula is
+/// part of feature level 3.
 fn record_bytes(record: &HistoryRecord) -> u64 {
     let attempt = record.attempt.iter().flat_map(|attempt| {
         let worker = attempt.worker.iter();

@@ -1,4 +1,4 @@
-//! Managed queues as rows, and back.
+//! Converts the state of managed queues to rows, rebuilds it from rows, and checks its invariants.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Rows of queues, kept until the tubes and jobs that they belong to are there.
+/// Rows that are set aside during loading, until the tubes that they belong to exist.
 #[derive(Default)]
 pub(in super::super) struct PendingQueueRows {
     queues: BTreeMap<TubeId, QueueRow>,
@@ -32,7 +32,7 @@ pub(in super::super) struct PendingQueueRows {
 }
 
 impl Machine {
-    /// The row of a queue's key as it is now; `None` if there is none (any more).
+    /// Returns the current row for `key`, or `None` if it does not exist or is not a row of managed-queue state.
     pub(in super::super) fn managed_row(&self, key: Key) -> Option<Row> {
         Some(match key {
             Key::Queue(tube) => Row::Queue(Box::new(QueueRow {
@@ -74,7 +74,7 @@ impl Machine {
         })
     }
 
-    /// All rows that only queues have.
+    /// Returns all rows of managed-queue state.
     pub(in super::super) fn managed_rows(&self) -> impl Iterator<Item = Row> + '_ {
         let queues = self
             .tubes
@@ -108,7 +108,8 @@ impl Machine {
             .filter_map(|key| self.managed_row(key))
     }
 
-    /// Takes what needs no tube or job to be there. False if it is there twice.
+    /// Loads a row, or adds it to `pending` if it needs its tube. Returns false if it is a duplicate or not a row of
+    /// managed-queue state.
     pub(in super::super) fn load_queue_row(
         &mut self,
         row: Row,
@@ -154,7 +155,7 @@ impl Machine {
         }
     }
 
-    /// Makes queues of their tubes, before jobs are put in order.
+    /// Attaches the pending rows to their tubes, which makes them queues. This must run before the jobs are indexed.
     pub(in super::super) fn load_queues(
         &mut self,
         pending: PendingQueueRows,
@@ -224,8 +225,8 @@ impl Machine {
         Ok(())
     }
 
-    /// What lies beside the jobs belongs to one; each lane shows what it showed. Called when all jobs are
-    /// in order.
+    /// Builds the dead-letter index, validates the message attributes, and restores the heads of message groups. This
+    /// must run after the jobs are indexed.
     pub(in super::super) fn finish_loading_queues(&mut self) -> Result<(), LoadError> {
         let dead = self
             .attributes
@@ -275,7 +276,8 @@ impl Machine {
         Ok(())
     }
 
-    /// What holds of queues between any two entries.
+    /// Checks two invariants that hold between log entries: a queue's totals account for all its messages, and only a
+    /// queue with a rate limit has an empty token bucket.
     pub(in super::super) fn check_queues(&self) -> Result<(), LoadError> {
         for (_, tube) in self.tubes.iter() {
             let Some(managed) = &tube.managed else {
@@ -314,7 +316,7 @@ impl Machine {
     }
 }
 
-/// Whether a hold belongs to no session: then it is a lease.
+/// Returns whether a reservation with this holder is a message lease, which belongs to no session.
 pub(in super::super) fn is_lease(holder: SessionId) -> bool {
     holder == SessionId::default()
 }

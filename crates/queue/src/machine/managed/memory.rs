@@ -1,46 +1,56 @@
-//! The memory that replicated state may use (docs/adr/0018). The sizes are constants of feature level 3, because every
-//! replica must refuse the same command.
+//! Memory accounting for replicated state (ADR 0018).
+//!
+//! Every replica must refuse the same commands, so memory is estimated from the state instead of measured. Each item is
+//! charged a fixed size plus the length of its strings, and these sizes are constants of feature level 3. The limit is
+//! the job limit times [`JOB_MEMORY_BYTES`]. Below level 3, the limit applies to a count of items instead.
+//!
+//! The total is not stored in a row. It is updated with each change, and recounted on loading.
 
 use trellis_types::limits::JOB_MEMORY_BYTES;
 
 use super::{super::Machine, ManagedQueue};
 use crate::managed::{Attributes, DedupRecord, Document, Policy, Resolution};
 
-/// Reserved for each message of a queue, because a failure cannot be refused: its attributes, error text and entry in
-/// the dead-letter index.
+/// Reserved for every message of a queue when it arrives, because a failure cannot be refused. It covers the
+/// attributes, the error text and the entry in the dead-letter index.
 pub(super) const FAILURE_BYTES: u64 = 512;
-/// One step of a queue's statistics.
+/// The size of one closed bucket of a queue's statistics.
 const TIME_BUCKET_BYTES: u64 = 128;
 const QUEUE_BYTES: u64 = 2_048;
-/// The task and the session that wait for a webhook's messages.
+/// The size of the task and the session that wait for a webhook's messages.
 const CONSUMER_BYTES: u64 = 16 * 1_024;
-/// The segments of a queue that keeps history.
+/// Reserved for the segments of a queue that keeps history.
 const HISTORY_BYTES: u64 = 16 * 1_024;
 
-/// The worker of a pulled message.
+/// The size of the worker details that are stored for a pulled message.
 pub(in super::super) const PULL_WORKER_BYTES: u64 = 320;
 
 const DOCUMENT_BYTES: u64 = 512;
 const MESSAGE_GROUP_BYTES: u64 = 448;
-/// The index entries of a message with a key.
+/// The size of the index entries of a message with a key.
 const KEYED_BYTES: u64 = 96;
-/// The length of a trailer.
+/// The size of the entry that stores a trailer's length. The trailer itself is stored with the body.
 pub(super) const TRAILER_BYTES: u64 = 32;
 const LABEL_BYTES: u64 = 80;
 const SMALL_CHANGE_BYTES: u64 = 1_024;
-/// Enough to give a queue a consumer with an ordinary URL.
+/// Enough growth to give a queue a consumer with an ordinary URL.
 const NEW_CONSUMER_BYTES: u64 = CONSUMER_BYTES + 2 * SMALL_CHANGE_BYTES;
 
-/// What memory is needed for. Some uses may exceed the limit by a fraction, so that a full cluster can be observed and drained.
+/// Determines how far an allocation may exceed the memory limit. This headroom lets a full cluster still be observed
+/// and drained.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum MemoryPurpose {
+    /// New jobs, messages, queues and most documents. These get no headroom.
     Growth,
+    /// Statistics and worker details. These may exceed the limit by 1/32.
     Statistics,
+    /// State that workers need to drain queues, and small changes. These may exceed the limit by 1/16.
     Delivery,
 }
 
 impl Machine {
-    /// Whether this many more bytes fit. Always true below feature level 3, which counts pieces instead.
+    /// Returns whether `extra_bytes` fit within the limit and the headroom for `purpose`. Always true below feature
+    /// level 3, which counts items instead.
     pub(super) fn has_free_bytes(&self, extra_bytes: u64, purpose: MemoryPurpose) -> bool {
         let limit = self.meta.jobs_max.saturating_mul(JOB_MEMORY_BYTES);
         let headroom = match purpose {
@@ -53,7 +63,7 @@ impl Machine {
             || self.memory_bytes().saturating_add(extra_bytes) <= limit.saturating_add(headroom)
     }
 
-    /// As [`Self::has_bytes`], for a command that level 2 limits by a number of `pieces`.
+    /// Like [`Self::has_free_bytes`], but below feature level 3 it checks `items` against the job limit.
     pub(super) fn has_memory(&self, items: u64, bytes: u64, purpose: MemoryPurpose) -> bool {
         let used = self
             .jobs
@@ -65,8 +75,8 @@ impl Machine {
         }
     }
 
-    /// Whether a queue or document may change its size. Small changes record a schedule's run or a stopped webhook,
-    /// and may use the headroom.
+    /// Returns whether a queue or document may change to the new size. Small changes may use the headroom, because they
+    /// are needed to record a schedule's run or a stopped webhook.
     pub(super) fn may_grow(&self, old_bytes: u64, new_bytes: u64) -> bool {
         match new_bytes.saturating_sub(old_bytes) {
             extra_bytes @ ..=SMALL_CHANGE_BYTES => {
@@ -76,8 +86,11 @@ impl Machine {
         }
     }
 
-    /// Changing the consumer may be the only way to drain a queue, so small changes always work. A new consumer needs
-    /// headroom or a much larger backlog: thousands of queues with one message each would exhaust the memory.
+    /// Returns whether a queue that has `backlog` messages may grow although memory is full.
+    ///
+    /// Changing the consumer may be the only way to drain such a queue, so a small change is always allowed. A new
+    /// consumer needs headroom, or a backlog of four times the queue's new size. Otherwise, adding consumers to
+    /// thousands of queues with one message each would exhaust the memory.
     pub(super) fn may_grow_to_drain(&self, old_bytes: u64, new_bytes: u64, backlog: u64) -> bool {
         let extra_bytes = new_bytes.saturating_sub(old_bytes);
         let has_headroom = extra_bytes <= NEW_CONSUMER_BYTES
@@ -86,39 +99,39 @@ impl Machine {
         backlog > 0 && (extra_bytes <= SMALL_CHANGE_BYTES || has_headroom || is_small)
     }
 
-    /// Whether the memory limit leaves room for a job of a plain tube.
+    /// Returns whether another job of a plain tube fits within the memory limit.
     pub(in super::super) fn has_memory_for_job(&self) -> bool {
         self.has_free_bytes(JOB_MEMORY_BYTES, MemoryPurpose::Growth)
     }
 
     pub(in super::super) fn has_memory_for_pull_worker(&self) -> bool {
-        // Pulls with an idempotency key need the rest of the headroom.
+        // Use only the smaller headroom, because pulls with an idempotency key need the rest.
         self.has_free_bytes(PULL_WORKER_BYTES, MemoryPurpose::Statistics)
     }
 
-    /// Whether queues refuse even the smallest message for lack of memory.
+    /// Returns whether the cluster has queues, and lacks the memory for even the smallest message.
     pub fn is_memory_full(&self) -> bool {
         self.counts.queues > 0 && !self.has_free_bytes(message_bytes(), MemoryPurpose::Growth)
     }
 
-    /// The memory that jobs and managed state use or have reserved.
+    /// Returns the accounted memory of all jobs and all managed-queue state, including what is reserved for failures.
     pub fn memory_bytes(&self) -> u64 {
         let jobs = self.jobs.len().saturating_mul(JOB_MEMORY_BYTES);
         jobs.saturating_add(self.counts.managed_bytes)
     }
 
-    /// Accounts for state that needed `before` bytes and now needs `after`.
+    /// Updates the total for state whose size has changed from `old_bytes` to `new_bytes`.
     pub(in super::super) fn account_memory(&mut self, old_bytes: u64, new_bytes: u64) {
         let bytes = self.counts.managed_bytes.saturating_add(new_bytes);
         self.counts.managed_bytes = bytes.saturating_sub(old_bytes);
     }
 
-    /// What a job in this tube reserves in addition to [`JOB_MEMORY_BYTES`].
+    /// Returns the memory that a job in this tube reserves for a failure, in addition to [`JOB_MEMORY_BYTES`].
     pub(in super::super) fn failure_bytes_in(&self, tube: crate::TubeId) -> u64 {
         self.managed(tube).map_or(0, |_| FAILURE_BYTES)
     }
 
-    /// Counts the memory of a loaded state.
+    /// Computes the memory total from scratch, after loading.
     pub(in super::super) fn recount_memory(&mut self) {
         let queues = self.tubes.values().filter_map(|tube| {
             let reserved = tube.job_count().saturating_mul(FAILURE_BYTES);
@@ -147,12 +160,13 @@ impl Machine {
     }
 }
 
-/// A message without a key, labels or deduplication.
+/// Returns the size of a message that has no key, labels, deduplication ID or trailer.
 pub(super) fn message_bytes() -> u64 {
     JOB_MEMORY_BYTES.saturating_add(FAILURE_BYTES)
 }
 
-/// The attributes that never change while a message is in a queue. [`FAILURE_BYTES`] covers the others.
+/// Returns the size of a message's labels and key index entries, which never change while it is in a queue.
+/// [`FAILURE_BYTES`] covers its other attributes.
 pub(super) fn attribute_bytes(attributes: &Attributes) -> u64 {
     let labels = attributes.labels.iter();
     labels
@@ -163,7 +177,7 @@ pub(super) fn attribute_bytes(attributes: &Attributes) -> u64 {
         )
 }
 
-/// The key is stored twice.
+/// The key counts twice, because both the message group and the queue's index store it.
 pub(super) fn message_group_bytes(key: &str) -> u64 {
     fixed_plus_length(MESSAGE_GROUP_BYTES, key.len().saturating_mul(2))
 }
@@ -172,7 +186,7 @@ pub(super) fn dedup_record_bytes(record: &DedupRecord) -> u64 {
     super::dedup::record_weight(record).saturating_mul(JOB_MEMORY_BYTES)
 }
 
-/// The scheduler keeps a parsed copy of each schedule.
+/// The name and value count twice, because the scheduler keeps a parsed copy of each schedule.
 pub(super) fn document_bytes(name: &str, value_bytes: usize) -> u64 {
     fixed_plus_length(
         DOCUMENT_BYTES,
@@ -184,7 +198,8 @@ pub(super) fn stored_document_bytes(document: &Document) -> u64 {
     document_bytes(&document.name, document.value.len())
 }
 
-/// The notes are opaque here, so any notes count as a webhook. Its parsed settings take twice their size.
+/// Returns the size of a queue's configuration. Annotations are opaque here, so any annotations are charged as a
+/// webhook. They count three times, because their parsed form takes twice their size.
 pub(super) fn queue_bytes(policy: &Policy, annotations: &[u8]) -> u64 {
     let history_bytes = policy.history.map_or(0, |_| HISTORY_BYTES);
     history_bytes.saturating_add(match annotations.len() {
@@ -193,7 +208,7 @@ pub(super) fn queue_bytes(policy: &Policy, annotations: &[u8]) -> u64 {
     })
 }
 
-/// A queue with its statistics, but without its messages.
+/// Returns the size of a queue with its statistics, but without its messages.
 pub(super) fn managed_bytes(managed: &ManagedQueue) -> u64 {
     Resolution::ALL
         .iter()

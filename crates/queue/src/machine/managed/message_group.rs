@@ -1,5 +1,15 @@
-//! Lanes: the messages of one key, of which only the first stands among those that may be delivered,
-//! and only while the lane is open. Order, turns and limits of each key follow from that.
+//! Message groups, which implement ordering, concurrency limits and fairness per key (design 16.4).
+//!
+//! A message group consists of a queue's messages with one key. Its ready messages are kept in `keyed_ready`, outside
+//! the tube's ready set. Only the first of them, the *head*, is also in the ready set, and only while the message group
+//! is *open*. It is open if it has fewer messages in flight than the policy allows and, if keys are ordered, none in
+//! backoff. `reserve` and pulls take the first entry of the ready set, so they need not check these rules.
+//!
+//! In a fair queue, each new head is sorted by a newly allocated order number instead of its own. That puts the key
+//! behind the other heads of the same priority, so the keys are served round-robin.
+//!
+//! Heads are updated lazily. A state change only marks the message group as changed, and [`Machine::refresh_heads`]
+//! must run before the ready set is used. It also removes message groups that have become empty.
 
 use trellis_types::{
     JobId,
@@ -15,20 +25,20 @@ use crate::{
     managed::{MessageGroupId, MessageGroupRow},
 };
 
-/// The messages of one key.
+/// The messages of one key in one queue.
 #[derive(Clone, Debug, PartialEq)]
 pub(in super::super) struct MessageGroup {
     pub(super) tube: TubeId,
     pub(super) key: String,
-    /// Under which order number its first message is shown, where keys take turns; else 0.
+    /// In a fair queue, the order number under which the head is in the ready set. 0 if the queue is not fair or there
+    /// is no head.
     pub(super) order: u64,
-    /// All its messages.
+    /// The number of its messages, in any state.
     pub(super) messages: u64,
-    /// Those with a worker.
     pub(super) in_flight: u32,
-    /// Those that wait for their next attempt.
+    /// The number of delayed messages that have been delivered before.
     pub(super) in_backoff: u32,
-    /// The one that may be delivered, as it stands among the tube's ready messages.
+    /// The message that may be delivered next, as it is stored in the tube's ready set.
     pub(super) head: Option<ReadyKey>,
 }
 
@@ -56,12 +66,12 @@ impl MessageGroup {
 }
 
 impl Machine {
-    /// The lane of a message, if it has a key.
+    /// Returns `None` if the job has no key.
     pub(in super::super) fn message_group_of(&self, job: JobId) -> Option<MessageGroupId> {
         self.attributes.get(&job)?.message_group
     }
 
-    /// The lane of a key, made if it has none.
+    /// Returns `None` if the tube is not a managed queue.
     pub(super) fn get_or_create_message_group(
         &mut self,
         tube: TubeId,
@@ -81,8 +91,8 @@ impl Machine {
         Some(id)
     }
 
-    /// A message of a lane enters a state (`more`) or leaves it. What the lane shows is looked at by
-    /// [`Self::show_lanes`], before anybody asks.
+    /// Updates the counts for a message that enters `state` if `is_added` is set, or leaves it otherwise. The head is
+    /// updated later, by [`Self::refresh_heads`].
     pub(in super::super) fn update_message_group_counts(
         &mut self,
         id: MessageGroupId,
@@ -111,7 +121,7 @@ impl Machine {
         self.changed_message_groups.insert(id);
     }
 
-    /// Another policy: every lane may show another message, or none.
+    /// Marks all message groups of a queue as changed, because the rules that select their heads have changed.
     pub(super) fn invalidate_all_heads(&mut self, tube: TubeId) {
         let ids = self.managed(tube).map(|managed| {
             managed
@@ -123,8 +133,7 @@ impl Machine {
         self.changed_message_groups.extend(ids.unwrap_or_default());
     }
 
-    /// Lets each lane that has changed show what it may: its first ready message, if not too many of
-    /// its others are under way.
+    /// Updates the heads of the changed message groups, and of the turns that messages without a key share.
     pub(in super::super) fn refresh_heads(&mut self) {
         while let Some(id) = self.changed_message_groups.pop_first() {
             self.refresh_head(id);
@@ -149,7 +158,7 @@ impl Machine {
         let fair = managed.config.policy.per_key.fair && !planted(Bug::TurnsIgnored);
         let first = self.eligible_head(id);
         let is_same = match (head, first) {
-            // Its turn stays.
+            // The key keeps its turn as long as its head is the same message with the same priority.
             (Some(head), Some(first)) if fair && head.order == message_group.order => {
                 (head.priority, head.job) == (first.priority, first.job)
             }
@@ -188,7 +197,8 @@ impl Machine {
         }
     }
 
-    /// The message that an open lane may show, at its own place.
+    /// Returns the message group's first ready message, with its own order number, or `None` if it has none or is not
+    /// open.
     pub(super) fn eligible_head(&self, id: MessageGroupId) -> Option<ReadyKey> {
         let message_group = self.message_groups.get(&id)?;
         let managed = self.managed(message_group.tube)?;

@@ -1,4 +1,16 @@
-//! Managed queues: tubes with a policy. Nothing here is ever asked about a tube without one.
+//! Managed queues in the state machine (design 16).
+//!
+//! A managed queue is a tube with a policy for retries, dead letters and limits. `apply` enforces the policy, so it
+//! also holds for unmodified beanstalkd workers. A job in a queue is called a *message*. Messages arrive by a send or a
+//! `put`, and are delivered by a pull or a `reserve`. A pull can take a *lease*, which is a reservation that belongs to
+//! no session. The worker then *settles* the delivery by reporting its outcome.
+//!
+//! A queue uses its tube's indexes for ready, delayed and buried jobs. Its other state is in [`ManagedQueue`], which a
+//! plain tube does not have.
+//!
+//! A command can allow further deliveries without making a message ready, for example by freeing a concurrency slot. It
+//! then adds the queue to `queues_to_dispatch`. [`Machine::dispatch_pending_queues`] serves the waiters of those queues
+//! after each command and timer.
 
 mod activity;
 mod arrival_order;
@@ -56,32 +68,33 @@ pub(super) use report::EntryReport;
 pub(super) use settle::RemovalReason;
 pub(super) use shared_turn::UNKEYED;
 
-/// What a queue has beside its tube.
+/// The state that a managed queue has in addition to its tube.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ManagedQueue {
     pub(super) config: QueueConfig,
     pub(super) counters: Counters,
     pub(super) stats: QueueStats,
     pub(super) history: QueueHistory,
-    /// The lanes of its keys, as long as they have messages.
+    /// The message group of each key that has messages.
     pub(super) message_group_ids: BTreeMap<String, MessageGroupId>,
-    /// All ready messages that have a key. The first of a lane stands among the tube's ready ones, too,
-    /// while the lane is open.
+    /// The ready messages that have a key, by message group. If a message group may deliver, its first ready message,
+    /// the *head*, is also in the tube's ready set.
     pub(super) keyed_ready: BTreeSet<(MessageGroupId, ReadyKey)>,
-    /// How many lanes show a message there.
+    /// The number of heads in the tube's ready set, including `unkeyed_head`.
     pub(super) head_count: usize,
     pub(super) arrival_order: ArrivalOrder,
-    /// Whether ready messages without a key are in `keyed`, under [`UNKEYED`].
+    /// Whether the ready messages without a key share one round-robin turn. They are then in `keyed_ready`, under
+    /// [`UNKEYED`].
     pub(super) shares_turn: bool,
-    /// The one of those that may be delivered.
+    /// The first message of that shared turn, as it is stored in the tube's ready set.
     pub(super) unkeyed_head: Option<ReadyKey>,
-    /// From level 4, if it has a retention period.
+    /// Present from feature level 4, if the queue has a retention period.
     pub(super) age_index: Option<AgeIndex>,
-    /// How many queues have it as their dead-letter queue.
+    /// The number of queues that use this one as their dead-letter queue.
     pub(super) dead_letter_sources: u32,
 }
 
-/// The past in all spans.
+/// A queue's statistics over time, with one series for each resolution.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct QueueStats {
     minutes: TimeSeries,
@@ -125,7 +138,8 @@ impl ManagedQueue {
         }
     }
 
-    /// Whether its limits let nothing start now, with so many messages in flight.
+    /// Returns whether no delivery may start, because the queue is being deleted or has reached its rate or concurrency
+    /// limit.
     pub(super) fn is_delivery_blocked(&self, in_flight: u64) -> bool {
         let policy = &self.config.policy;
         self.config.deleting
@@ -138,7 +152,7 @@ impl ManagedQueue {
 }
 
 impl Machine {
-    /// The queue that this tube is, if it is one.
+    /// Returns `None` if the tube does not exist or is a plain tube.
     pub(super) fn managed(&self, tube: TubeId) -> Option<&ManagedQueue> {
         self.tubes.get(tube)?.managed.as_deref()
     }
@@ -147,12 +161,12 @@ impl Machine {
         self.tubes.get_mut(tube)?.managed.as_deref_mut()
     }
 
-    /// Whether this tube is a queue to which the rules of level 3 apply.
+    /// Returns whether the tube is a managed queue and the cluster has reached feature level 3.
     pub(super) fn is_level_3_queue(&self, tube: TubeId) -> bool {
         self.at_level_3() && self.managed(tube).is_some()
     }
 
-    /// Rebuilds the indexes that differ between levels 2 and 3.
+    /// Rebuilds the indexes that differ between feature levels 2 and 3.
     pub(super) fn reindex_queues(&mut self) {
         self.reindex_deadlines();
         let queues = self.tubes.iter().filter(|(_, tube)| tube.managed.is_some());
@@ -164,20 +178,20 @@ impl Machine {
         }
     }
 
-    /// The queue of this name, if there is one.
+    /// Returns `None` if the tube does not exist or is a plain tube.
     pub(super) fn queue_named(&self, name: &TubeName) -> Option<TubeId> {
         let tube = *self.tube_ids.get(name)?;
         self.managed(tube).map(|_| tube)
     }
 
-    /// The queue that this job is in, if its tube is one.
+    /// Returns the managed queue that contains the job, or `None` if the job does not exist or is in a plain tube.
     pub(super) fn queue_of(&self, job: JobId) -> Option<TubeId> {
         let tube = self.jobs.get(job)?.tube;
         self.managed(tube).map(|_| tube)
     }
 
-    /// Serves those who wait for what a command or an event has freed without making anything ready: a
-    /// place in flight, a turn, a token.
+    /// Finishes a command or timer. Discards the returned messages that have expired, serves the waiters of
+    /// `queues_to_dispatch`, and updates the heads of message groups.
     pub(super) fn dispatch_pending_queues(&mut self, out: &mut crate::Outcome) {
         self.expire_returned_messages(out);
         while let Some(tube) = self.queues_to_dispatch.pop_first() {

@@ -1,4 +1,5 @@
-//! Questions about queues, and about plain tubes as if they were some.
+//! Read-only queries about queues, messages and documents. Several of them also accept a plain tube, and present its
+//! jobs as messages.
 
 use bytes::Bytes;
 use trellis_types::{JobId, Timestamp, TubeName};
@@ -12,32 +13,31 @@ use crate::{
     },
 };
 
-/// A place in a list of messages: where the next look begins.
+/// The position at which a listing of messages continues. The meaning of the sort keys depends on the listing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageCursor {
-    /// The lane, for messages that have a key; else 0.
+    /// The message group's ID, or 0 for messages without a key and in listings that are not grouped by key.
     pub message_group: u64,
-    /// What orders the list first: a priority, a moment, a number.
+    /// The first sort key: a priority, a due time or a burial sequence number.
     pub primary: u64,
-    /// What orders it next.
+    /// The second sort key: an order number or an arrival sequence number.
     pub secondary: u64,
-    /// The message itself.
+    /// The message ID.
     pub job: u64,
 }
 
-/// Messages of a list, and where the next ones are.
+/// One page of a listing of messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageViewPage {
-    /// In the order of the list.
     pub messages: Vec<MessageView>,
-    /// Behind the last one that was looked at; `None` at the end.
+    /// The position of the first entry that was not examined, or `None` at the end of the listing.
     pub next: Option<MessageCursor>,
-    /// How many were looked at.
+    /// The number of entries examined, including those that were skipped or filtered out.
     pub examined: usize,
 }
 
 impl Machine {
-    /// What there is to say of a queue or a plain tube; `None` if there is neither.
+    /// Returns the settings and counts of a queue or plain tube, or `None` if it does not exist.
     pub fn queue(&self, name: &TubeName, now: Timestamp) -> Option<QueueView> {
         let id = *self.tube_ids.get(name)?;
         let tube = self.tubes.get(id)?;
@@ -64,29 +64,29 @@ impl Machine {
         })
     }
 
-    /// The ID of a queue or plain tube.
+    /// Returns the ID of a queue or plain tube.
     pub fn tube_id(&self, name: &TubeName) -> Option<TubeId> {
         self.tube_ids.get(name).copied()
     }
 
-    /// The name of a queue; `None` if it was deleted.
+    /// Returns `None` if the tube does not exist or is a plain tube.
     pub fn queue_name(&self, tube: TubeId) -> Option<&TubeName> {
         let tube = self.tubes.get(tube)?;
         tube.managed.as_ref().map(|_| &tube.name)
     }
 
-    /// Whether this name is a queue.
+    /// Returns whether a managed queue has this name. A plain tube does not count.
     pub fn is_queue(&self, name: &TubeName) -> bool {
         self.queue_named(name).is_some()
     }
 
-    /// All queues, in order of creation.
+    /// Returns all queues, in the order in which their tubes were created.
     pub fn queues(&self) -> impl Iterator<Item = (&TubeName, &QueueConfig)> + '_ {
         let tubes = self.tubes.values();
         tubes.filter_map(|tube| Some((&tube.name, &tube.managed.as_ref()?.config)))
     }
 
-    /// The queues that [may have a consumer](Queue::may_have_consumer).
+    /// Returns the queues that [may have a consumer](QueueConfig::may_have_consumer).
     pub fn queues_with_consumers(&self) -> impl Iterator<Item = (&TubeName, &QueueConfig)> + '_ {
         self.queues_with_consumers.iter().filter_map(|id| {
             let tube = self.tubes.get(*id)?;
@@ -94,25 +94,26 @@ impl Machine {
         })
     }
 
-    /// The settings and totals of a queue.
+    /// Returns the configuration and totals of a queue.
     pub fn settings(&self, name: &TubeName) -> Option<(&QueueConfig, &Totals)> {
         let managed = self.managed(*self.tube_ids.get(name)?)?;
         Some((&managed.config, &managed.counters.totals))
     }
 
-    /// What the doors have noted of a queue.
+    /// See [`QueueConfig::annotations`].
     pub fn annotations(&self, name: &TubeName) -> Option<&Bytes> {
         let tube = self.queue_named(name)?;
         Some(&self.managed(tube)?.config.annotations)
     }
 
-    /// The past of a queue in steps of this length.
+    /// Returns a queue's statistics over time at the given resolution.
     pub fn time_series(&self, name: &TubeName, resolution: Resolution) -> Option<&TimeSeries> {
         let tube = *self.tube_ids.get(name)?;
         Some(self.managed(tube)?.stats.series(resolution))
     }
 
-    /// Failures in a queue within an hour, by the minute; `None` for a plain tube.
+    /// Counts a queue's failed deliveries in the current minute and the 59 before it. Returns `None` if there is no
+    /// such queue.
     pub fn failures_last_hour(&self, name: &TubeName, now: Timestamp) -> Option<u64> {
         let managed = self.managed(*self.tube_ids.get(name)?)?;
         let series = managed.stats.series(Resolution::Minute);
@@ -127,7 +128,7 @@ impl Machine {
         Some(all.fold(0, u64::saturating_add))
     }
 
-    /// What there is to say of a message or a plain job.
+    /// Returns the state of a message, or of a job in a plain tube.
     pub fn message(&self, id: JobId) -> Option<MessageView> {
         let job = self.jobs.get(id)?;
         let reservation = self.reservations.get(&id);
@@ -173,11 +174,14 @@ impl Machine {
         })
     }
 
-    /// Messages of a queue, or jobs of a plain tube, in one phase, from `cursor` on: in the order in which
-    /// they will be delivered, become ready, or were buried; messages with a key lane by lane. Those in
-    /// flight come by id. Looks at `examine` at most and returns up to `limit` of which `wanted` is true.
+    /// Lists the messages of a queue, or the jobs of a plain tube, that are in `phase`, starting at `cursor`.
     ///
-    /// The dead ones are those that are buried here; [`Self::dead_letters`] has those that fell elsewhere.
+    /// Ready messages without a key come first, by priority and order, followed by those of each message group. Delayed
+    /// messages are sorted by due time, messages in flight by ID, and buried ones by time of burial. One call examines
+    /// at most `examine_max` entries, and returns at most `limit` messages that pass `filter`.
+    ///
+    /// `Phase::Dead` lists only the messages that are buried here. [`Self::dead_letters`] lists those that moved to
+    /// another queue.
     pub fn messages(
         &self,
         name: &TubeName,
@@ -230,7 +234,8 @@ impl Machine {
         })
     }
 
-    /// Messages that workers have, by id from `from` on: where each is, and since when; 0 if that is not known.
+    /// Returns the reserved jobs in order of ID, starting at `from`. Each comes with its tube and the start of its
+    /// reservation, which is 0 if unknown.
     pub fn reserved_jobs(
         &self,
         from: JobId,
@@ -243,7 +248,7 @@ impl Machine {
             })
     }
 
-    /// First those without a key, then lane by lane.
+    /// Lists the ready messages without a key, and then those of each message group.
     fn list_ready(
         &self,
         tube: TubeId,
@@ -276,7 +281,8 @@ impl Machine {
             secondary: ready_key.order,
             job: ready_key.job.0,
         };
-        // Those with a key come later. To pass over them is work, too.
+        // The ready set also contains the heads of message groups, which are listed later. Skipping one takes time, so
+        // it counts as examined.
         let unkeyed = state.ready.range(start..).map(|ready_key| {
             let job = self
                 .message_group_of(ready_key.job)
@@ -301,6 +307,7 @@ impl Machine {
         self.collect_page(unkeyed.chain(keyed), limit, examine_max, filter)
     }
 
+    /// Builds a page from `entries`. An entry without a job ID is skipped, but counts toward `examine_max`.
     pub(super) fn collect_page(
         &self,
         entries: impl Iterator<Item = (MessageCursor, Option<JobId>)>,
@@ -325,7 +332,8 @@ impl Machine {
         page
     }
 
-    /// The keys of a queue that have messages, from `after` on.
+    /// Lists up to `limit` keys that have messages, in sorted order, starting after the key `after`. An empty `after`
+    /// starts at the first key.
     pub fn keys(&self, name: &TubeName, after: &str, limit: usize) -> Option<Vec<KeyView>> {
         use std::ops::Bound;
 
@@ -360,7 +368,7 @@ impl Machine {
         Some(message_groups.take(limit).filter_map(view).collect())
     }
 
-    /// The moment of a choice that is made now.
+    /// Returns the cutoff for a selection of messages that is made now.
     pub fn cutoff(&self) -> Cutoff {
         Cutoff {
             next_job: self.meta.next_job,
@@ -368,12 +376,11 @@ impl Machine {
         }
     }
 
-    /// A document by its name.
     pub fn document(&self, kind: DocumentKind, name: &str) -> Option<&Document> {
         self.documents.get(self.documents.find(kind, name)?)
     }
 
-    /// All documents of a kind, oldest first.
+    /// Returns all documents of a kind, oldest first.
     pub fn documents(&self, kind: DocumentKind) -> impl Iterator<Item = &Document> + '_ {
         self.documents
             .iter()
@@ -382,5 +389,5 @@ impl Machine {
     }
 }
 
-/// How many waiting messages of one key are counted; more is "at least so many".
+/// A listing of keys counts at most this many ready messages per key. A count of this value means "at least this many".
 const READY_PER_KEY_COUNT_MAX: usize = 1_000;

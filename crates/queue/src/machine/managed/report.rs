@@ -1,5 +1,7 @@
-//! Reports what happens to the messages of queues: records for the archive, and timings for metrics. Nothing here
-//! changes replicated state.
+//! Collects what happens to messages during one log entry: records for message history, and timings for metrics.
+//!
+//! These functions only append to the [`EntryReport`]. At the end of the entry, `apply` assigns the records to history
+//! segments and moves the rest into its outcome.
 
 use trellis_types::{JobId, Timestamp};
 
@@ -9,22 +11,24 @@ use crate::{
     managed::{Attempt, AttemptOutcome, ExitReason, HistoryRecord, MessageExit, Totals},
 };
 
-/// What the current entry has to report. Empty between applies.
+/// The history records and metrics of the entry that is being applied. Empty between entries.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct EntryReport {
     pub(in super::super) records: Vec<(TubeId, HistoryRecord)>,
     pub(in super::super) timings: Vec<Timing>,
+    /// What the entry has added to the totals of all queues.
     pub(in super::super) totals: Totals,
+    /// The number of deliveries that a cluster fault has interrupted.
     pub(in super::super) excused_deliveries: u64,
 }
 
 impl Machine {
-    /// Reports the end of a delivery without an error. The hold must still exist.
+    /// Records the end of a delivery that has no error text. The reservation must still exist.
     pub(in super::super) fn record_attempt(&mut self, id: JobId, outcome: AttemptOutcome) {
         self.record_response(id, outcome, "", None);
     }
 
-    /// As [`Self::record_attempt`], with what the worker reported.
+    /// Like [`Self::record_attempt`], with the worker's error text and a webhook's HTTP status.
     pub(super) fn record_response(
         &mut self,
         id: JobId,
@@ -39,7 +43,8 @@ impl Machine {
             return;
         };
         let started = match (reservation.reserved_at, self.reservation_length(id)) {
-            // A reservation that `touch` has taken over has no start, so the latest `touch` stands in for it.
+            // A reservation that another session has claimed with `touch` has no start time. Use the time of the latest
+            // `touch` instead.
             (Timestamp(0), Some(length)) if self.at_level_4() => {
                 reservation.deadline.before_ms(length.as_ms())
             }
@@ -57,7 +62,7 @@ impl Machine {
                 | AttemptOutcome::Buried
                 | AttemptOutcome::TimedOut
         );
-        // A hold from before feature level 2 has no start.
+        // A reservation that was made below feature level 2 has no start time.
         if has_run && started.0 > 0 {
             self.report_timing(tube, TimingKind::Run, at.ms_since(started));
         }
@@ -80,7 +85,7 @@ impl Machine {
         }
     }
 
-    /// Reports that a message is about to leave its queue.
+    /// Records in the queue's history, if it keeps one, that a message is about to leave the queue.
     pub(super) fn record_exit(&mut self, id: JobId, reason: ExitReason) {
         let Some(tube) = self.queue_of(id).filter(|tube| self.keeps_history(*tube)) else {
             return;
@@ -104,7 +109,8 @@ impl Machine {
             keeps_body: false,
         });
         match self.report.records.last_mut() {
-            // Most messages are acknowledged at once, and then need only one record.
+            // Add the exit to the record of the attempt that has just ended, so that a message acknowledged on its
+            // first delivery needs only one record.
             Some((last_tube, last))
                 if *last_tube == tube && last.job == id && last.exit.is_none() =>
             {
@@ -122,7 +128,7 @@ impl Machine {
         }
     }
 
-    /// Reports how long a message waited, if the delivery that has just begun is its first.
+    /// Reports how long a message waited after it became due, if the delivery that has just begun is its first.
     pub(super) fn record_wait_time(&mut self, id: JobId, tube: TubeId) {
         if self.jobs.get(id).is_some_and(|job| job.reserves == 1)
             && let Some(due) = self.retention_start(id)

@@ -1,5 +1,11 @@
-//! When the retention period of a message starts, and how it is enforced below feature level 4: by sampling.
-//! `expiry` enforces it from that level.
+//! Defines when a message's retention period starts, and enforces retention below feature level 4.
+//!
+//! The period starts when the message first becomes due in its current queue. Below level 4 there is no index by age.
+//! Instead, a timer per queue runs a *retention check*, which samples the first messages of some priorities and keys,
+//! and discards the oldest if it has expired. A message is never discarded early or in flight, but one that the sample
+//! misses outlives its retention period. From level 4, the `expiry` module enforces retention exactly.
+//!
+//! The same timer also drives the deletion of a queue.
 
 use trellis_types::{
     JobId, Seconds, Timestamp, TubeName,
@@ -15,14 +21,16 @@ use crate::{
     managed::{Arrival, MessageGroupId},
 };
 
-/// How many priorities, and how many keys, of a queue are looked at for its oldest message.
+/// The search for a queue's oldest message samples at most this many priorities, and this many keys.
 const SAMPLE_SIZE: usize = 64;
 
-/// How often a queue with more keys is looked at while a message gets too old.
+/// While a queue has ready messages and more keys than one sample covers, it is checked at least this many times per
+/// retention period.
 const CHECKS_PER_RETENTION: u64 = 64;
 
 impl Machine {
-    /// Sees to it that a queue with a bound for the age of its messages looks at them some time.
+    /// Below feature level 4, schedules a retention check within one retention period from now, or cancels it if the
+    /// queue has no retention period.
     pub(in super::super) fn schedule_retention_check(&mut self, tube: TubeId) {
         let Some(managed) = self.managed(tube).filter(|_| !self.at_level_4()) else {
             return;
@@ -32,7 +40,7 @@ impl Machine {
             None if at != Timestamp(0) => self.set_retention_check(tube, Timestamp(0)),
             Some(retention) => {
                 let next = self.meta.now.after(retention);
-                // A shorter bound than before has to be looked at earlier.
+                // A shortened retention period can require an earlier check than the scheduled one.
                 if at == Timestamp(0) || next < at {
                     self.set_retention_check(tube, next);
                 }
@@ -41,9 +49,11 @@ impl Machine {
         }
     }
 
-    /// Drops the oldest message if it is too old, and sees when the next one will be. Never one that is
-    /// held, and never too early; one behind a younger one of its priority or its key may be late, and so may one of
-    /// very many keys.
+    /// Discards the oldest sampled message if it has expired, and schedules the next check. If the queue is being
+    /// deleted, continues the deletion instead.
+    ///
+    /// A message can be discarded late if it is behind a younger one of the same priority or key, or if the queue has
+    /// more keys than the sample covers.
     pub(in super::super) fn on_retention_check(&mut self, tube: TubeId, out: &mut Outcome) {
         if self
             .managed(tube)
@@ -71,7 +81,7 @@ impl Machine {
             self.refresh_heads();
         }
         let next = match self.sample_oldest(tube) {
-            // Other keys than these may have older ones.
+            // Keys outside the sample may have older messages, so check again soon.
             Some((since, _)) if self.has_many_keys(tube) => {
                 let soon = self
                     .meta
@@ -80,7 +90,7 @@ impl Machine {
                 since.after(retention).min(soon).max(self.meta.now)
             }
             Some((since, _)) => since.after(retention).max(self.meta.now),
-            // All that there is is held or delayed.
+            // All messages are in flight or delayed.
             None if self.tubes.get(tube).is_some_and(|tube| tube.has_jobs()) => {
                 self.meta.now.after(retention)
             }
@@ -93,6 +103,7 @@ impl Machine {
         self.set_retention_check(tube, Timestamp(0));
     }
 
+    /// Moves the queue's retention check to `at`. A timestamp of 0 cancels it.
     pub(super) fn set_retention_check(&mut self, tube: TubeId, at: Timestamp) {
         let Some(previous) = self
             .managed(tube)
@@ -118,8 +129,8 @@ impl Machine {
         managed.is_some_and(|managed| managed.message_group_ids.len() > SAMPLE_SIZE)
     }
 
-    /// The oldest of those messages that are first of their priority or of their key, and of the first buried one;
-    /// with the moment since which it is here.
+    /// Returns the oldest message of a sample, with the start of its retention period. The sample contains the first
+    /// ready message of some priorities and keys, and the first buried message.
     pub(super) fn sample_oldest(&self, tube: TubeId) -> Option<(Timestamp, JobId)> {
         let tube = self.tubes.get(tube)?;
         let buried = tube.buried.first_key_value().map(|(_, job)| *job);
@@ -131,8 +142,10 @@ impl Machine {
             .min()
     }
 
-    /// The first ready message of some keys, also of those that are busy and show none. Of very many each moment
-    /// has others.
+    /// Returns the first ready message of up to [`SAMPLE_SIZE`] keys, including keys that are blocked.
+    ///
+    /// The sample starts at a message group that is derived from the cluster time. It therefore varies between calls at
+    /// different times, but is the same on all nodes.
     pub(in super::super) fn sample_first_per_key<'a>(
         &'a self,
         tube: &'a Tube,
@@ -159,7 +172,8 @@ impl Machine {
             .take(SAMPLE_SIZE)
     }
 
-    /// How many messages of a queue or tube have waited for at least `retention` at `now`. Reads all of them.
+    /// Counts the messages of a queue or tube that would have expired at `now` under `retention`. Scans all messages
+    /// that are not in flight.
     pub fn count_expired(&self, name: &TubeName, retention: Seconds, now: Timestamp) -> u64 {
         let Some(tube) = self.tube_by_name(name) else {
             return 0;
@@ -170,7 +184,7 @@ impl Machine {
         u64::try_from(expired.count()).unwrap_or(u64::MAX)
     }
 
-    /// All messages of a tube that are not in flight, each with the start of its retention period.
+    /// Returns each message of a tube that is not in flight, with the start of its retention period.
     pub(super) fn retention_starts<'a>(
         &'a self,
         tube: &'a Tube,
@@ -186,8 +200,10 @@ impl Machine {
             .filter_map(|job| Some((self.retention_start(job)?, job)))
     }
 
-    /// Records the start of a message's retention period, now at the latest, before its delay is cut short or
-    /// overwritten. Other messages need no row for it.
+    /// Stores the start of a message's retention period in its attributes, capped at the current time.
+    ///
+    /// The start is normally computed from the job's creation time and delay, which needs no attributes row. Call this
+    /// before the delay is cut short or overwritten.
     pub(in super::super) fn pin_retention_start(&mut self, job: JobId) {
         if !self.at_level_3() || self.queue_of(job).is_none() {
             return;
@@ -200,7 +216,8 @@ impl Machine {
         arrival.get_or_insert(Arrival { at, sequence: 0 }).at = at;
     }
 
-    /// The start of a message's retention period: when it first became due in its queue.
+    /// Returns the start of a message's retention period: when it first became due in its current queue. Below feature
+    /// level 3, the delay of a send is ignored.
     pub(super) fn retention_start(&self, job: JobId) -> Option<Timestamp> {
         let arrival = self
             .attributes

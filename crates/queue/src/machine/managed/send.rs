@@ -1,4 +1,7 @@
-//! Taking messages in.
+//! Sends, which add messages to a queue, and the admission checks that they share with puts and moves.
+//!
+//! There are two kinds of deduplication (design 16.5). A request's idempotency key makes a retry of the request return
+//! the same IDs. A message's deduplication ID makes the queue ignore later messages with the same ID.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +27,12 @@ use crate::{
     },
 };
 
-/// How long a send is remembered by its name, in milliseconds.
+/// How long a send's idempotency key is remembered.
 const SEND_DEDUP_WINDOW_MS: u64 = trellis_types::limits::IDEMPOTENCY_WINDOW_MS;
 
 impl Machine {
-    /// Takes each message in or refuses it. A repeated request gets the ids that the first one got, and
-    /// tries again what was refused.
+    /// Accepts or refuses each message. A retry with the same idempotency key returns the IDs of the messages that were
+    /// accepted before, and tries the refused ones again.
     pub(in super::super) fn send(
         &mut self,
         command: &SendCommand,
@@ -58,7 +61,8 @@ impl Machine {
             return ManagedReply::Refused(QueueError::MemoryFull);
         }
 
-        // Accepting a later message of an ordered key would let it overtake the retry of a refused one.
+        // From feature level 4, if a message of an ordered key is refused, the key's later messages in this request are
+        // too. Otherwise they would overtake its retry.
         let keeps_order = self.at_level_4() && self.is_fifo(tube);
         let mut refused_keys = BTreeMap::new();
         let mut outcomes = Vec::with_capacity(command.messages.len());
@@ -107,7 +111,7 @@ impl Machine {
         ManagedReply::Sent(outcomes)
     }
 
-    /// Whether `send` repeats a request whose idempotency key is still remembered.
+    /// Returns whether the idempotency key of `send` has a deduplication record that has not expired.
     pub fn is_repeated_send(&self, command: &SendCommand) -> bool {
         let keyed_request = self.queue_named(&command.tube).zip(command.idempotency_key);
         keyed_request.is_some_and(|(tube, request)| {
@@ -144,7 +148,8 @@ impl Machine {
         match self.check_admission(tube, body_bytes) {
             Err(QueueError::OperationsLimit)
                 if imported.is_some() && self.has_capacity_for_message(body_bytes) => {}
-            // As in earlier releases, only a plain message is refused with `StorageLow` for lack of memory.
+            // For compatibility with earlier releases, a lack of memory is reported as `StorageLow` only for a message
+            // without a key, labels or deduplication ID.
             Err(QueueError::StorageLow) if !is_plain && self.is_memory_full() => {
                 return SendOutcome::Refused(QueueError::MemoryFull);
             }
@@ -203,7 +208,8 @@ impl Machine {
                 .then(|| self.last_delay_in_message_group(id))
                 .flatten()
             {
-                // Also if that time has passed: the earlier message may still wait for its timer.
+                // Delay the message even if `until` has passed, because the earlier message's timer may not have fired
+                // yet.
                 Some(until) => JobState::Delayed {
                     until: until.max(self.meta.now.after_ms(message.delay_ms)),
                 },
@@ -233,7 +239,8 @@ impl Machine {
         };
         self.create_job(new_job, out);
         if imported.is_some() {
-            // It was metered when it was first sent, and must not use up the producers' quota.
+            // Undo the metering. The message was metered when it was first sent, and its import must not use up the
+            // producers' quota.
             self.update_totals(tube, |totals| {
                 totals.operations = totals
                     .operations
@@ -268,8 +275,11 @@ impl Machine {
             });
     }
 
-    /// Counts a new message of a queue. Its order number: the one that was asked for; else its id, unless
-    /// moves or turns have used up the numbers that far.
+    /// Counts a new job in its queue's totals, and returns its order number.
+    ///
+    /// That is `order` if given, and normally the job's ID otherwise. From feature level 3, a new number is allocated
+    /// if the queue has already allocated numbers up to that ID. Below level 3, one is allocated for a message without
+    /// a key in a fair queue.
     pub(in super::super) fn on_job_inserted(
         &mut self,
         tube: TubeId,
@@ -298,7 +308,7 @@ impl Machine {
         }
     }
 
-    /// Whether a queue takes another message of this length; a plain tube always does.
+    /// Checks whether a queue can accept another message of this size. Always succeeds for a plain tube.
     pub(in super::super) fn check_admission(
         &self,
         tube: TubeId,
@@ -322,13 +332,14 @@ impl Machine {
         }
     }
 
-    /// Whether the cluster has memory and storage for another message of this length.
+    /// Returns whether the cluster has memory and storage for another message of this size.
     fn has_capacity_for_message(&self, body_bytes: u32) -> bool {
         self.can_accept_job(body_bytes)
             && self.has_free_bytes(message_bytes(), MemoryPurpose::Growth)
     }
 
-    /// Whether a queue is open and its size limits allow so many more messages and bytes.
+    /// Checks that a queue is not closed, and that its size limits allow this many more messages and bytes. Always
+    /// succeeds for a plain tube.
     pub(super) fn check_queue_limits(
         &self,
         tube: TubeId,
@@ -353,7 +364,7 @@ impl Machine {
         }
     }
 
-    /// Why a send of a body of this length would be refused now, if it would.
+    /// Returns the error with which a send of a body of this size would fail now, if any.
     pub fn send_error(&self, name: &TubeName, body_bytes: u32) -> Option<QueueError> {
         match self.queue_named(name) {
             Some(tube) => self.check_admission(tube, body_bytes).err(),
@@ -361,18 +372,19 @@ impl Machine {
         }
     }
 
-    /// Why so many messages and bytes could not be moved into a queue now, if they could not.
+    /// Returns the error with which a queue's policy would refuse a move of this many messages and bytes now, if any.
     pub fn move_error(&self, name: &TubeName, messages: u64, bytes: u64) -> Option<QueueError> {
         self.check_queue_limits(self.queue_named(name)?, messages, bytes)
             .err()
     }
 
-    /// The order number of a place in a queue; `None` is the one that the message has by itself.
+    /// Allocates an order number for `position`. Returns `None` if the message uses its default order number.
     pub(super) fn order_number(&mut self, tube: TubeId, position: QueuePosition) -> Option<u64> {
         match position {
             QueuePosition::Default => None,
             QueuePosition::Back => Some(self.next_order(tube)),
-            // Before all that were given out so, and behind every other.
+            // These numbers decrease from 2^63. Each sorts before the earlier ones, but after all ordinary order
+            // numbers.
             QueuePosition::Front => Some((1_u64 << 63).saturating_sub(self.allocate_sequence())),
         }
     }
@@ -402,7 +414,8 @@ impl Machine {
     }
 }
 
-/// What the attributes of a message weigh, in ready jobs. What changes later plays no part.
+/// Returns the number of jobs that a message's attributes count as below feature level 3. Only the labels affect it, so
+/// it stays the same when the message fails.
 pub(super) fn attributes_weight(attributes: &Attributes) -> u64 {
     let label_bytes = attributes
         .labels

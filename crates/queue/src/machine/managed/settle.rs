@@ -1,5 +1,8 @@
-//! What became of deliveries. Whoever names the newest attempt of a message is heard, over whatever
-//! connection and node; an older one never changes anything.
+//! Settlements, with which workers report the outcome of a delivery (design 16.3).
+//!
+//! A settlement names a message and an attempt number, and is accepted from any session on any node. The attempt number
+//! is a fencing token: only the latest attempt can be settled, and an earlier one has no effect. An acknowledgement of
+//! the latest attempt counts even after that delivery has ended, so that finished work is not repeated.
 
 use trellis_types::{
     JobId, limits,
@@ -19,14 +22,14 @@ use crate::{
     },
 };
 
-/// How a message leaves for good.
+/// Why a message is removed from its queue for good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum RemovalReason {
-    /// A worker has done it.
+    /// A worker acknowledged it.
     Done,
-    /// Somebody deleted it who did not hold it.
+    /// It was deleted without an acknowledgement, for example by a bulk command or together with its queue.
     Deleted,
-    /// It was too old.
+    /// It exceeded the retention period.
     Expired,
 }
 
@@ -59,7 +62,8 @@ impl Machine {
         if item.attempt == 0 || item.attempt > latest_attempt {
             return SettleOutcome::Unknown;
         }
-        // The caller's permission covers only the deliveries of `queue`, not those of its dead-letter queue.
+        // If the message has moved to a dead-letter queue, the caller's permission covers only the attempts that were
+        // made in `queue`.
         if tube != queue && self.at_level_3() {
             let dead_letter = self
                 .attributes
@@ -78,7 +82,8 @@ impl Machine {
         }
         let bytes = job.body_bytes;
         if !is_in_flight {
-            // The work is done, so nobody repeats it, also if the message has died meanwhile.
+            // The delivery has already ended. An acknowledgement still removes the message, even a dead letter, so that
+            // its work is not repeated.
             if item.disposition != Disposition::Ack {
                 return SettleOutcome::Stale(latest_attempt);
             }
@@ -148,14 +153,13 @@ impl Machine {
         self.record_response(item.job, outcome, error.map_or("", String::as_str), status);
     }
 
-    /// The tube in which a message of `queue` lies: that queue, or the one that it fell into when it died
-    /// there.
+    /// Returns the tube that contains the message, if that is `queue` or the message is a dead letter from `queue`.
     pub(super) fn locate_message(&self, queue: TubeId, job: JobId) -> Option<TubeId> {
         let tube = self.jobs.get(job)?.tube;
         (tube == queue || self.dead_letter_source(job) == Some(queue)).then_some(tube)
     }
 
-    /// Ends a message of a queue, and counts how.
+    /// Removes a message, and updates its queue's totals, history and deduplication records.
     pub(in super::super) fn remove_message(&mut self, id: JobId, removal: RemovalReason) {
         let Some(tube) = self.jobs.get(id).map(|job| job.tube) else {
             return;
@@ -182,7 +186,8 @@ impl Machine {
             .get(&id)
             .and_then(|attributes| attributes.dedup)
             .is_some_and(|(_, mode)| mode == DedupMode::Window);
-        // What was done is remembered for its time; what was not may be sent again.
+        // An acknowledged message keeps its deduplication window. A message that was not processed may be sent again,
+        // except that in `FullWindow` mode only a deletion allows this.
         if removal == RemovalReason::Deleted {
             self.clear_dedup(id);
         } else if removal != RemovalReason::Done || !is_window_mode {
@@ -191,7 +196,7 @@ impl Machine {
         self.remove_job(id);
     }
 
-    /// One operation for every 64 KiB begun.
+    /// Adds the operations for one body to the queue's totals: one per 64 KiB, rounded up.
     pub(in super::super) fn meter_operations(&mut self, tube: TubeId, body_bytes: u32) {
         self.update_totals(tube, |totals| {
             totals.operations = totals

@@ -1,14 +1,18 @@
-//! In a fair queue, messages without a key take one turn together. They have no lane of their own, which
-//! would cost each of them a row of attributes and subject them to the limits of a key.
+//! The round-robin turn that messages without a key share in a fair queue, from feature level 3.
+//!
+//! These messages are indexed like a message group with the ID [`UNKEYED`], and only the first is in the tube's ready
+//! set. They do not form a real message group, which would cost each of them an attributes row and subject them to the
+//! per-key limits.
 
 use super::super::{Machine, jobs::ReadyKey};
 use crate::{Key, TubeId, managed::MessageGroupId};
 
-/// Stands for "no key" among a queue's keyed messages. Lanes are numbered from 1.
+/// The message group ID under which messages without a key are indexed. Real IDs start at 1.
 pub(in super::super) const UNKEYED: MessageGroupId = MessageGroupId(0);
 
 impl Machine {
-    /// Moves the ready messages without a key into or out of the shared turn, as policy and level require.
+    /// Moves the ready messages without a key into or out of the shared turn, as the policy and the feature level
+    /// require.
     pub(super) fn reindex_unkeyed(&mut self, id: TubeId) {
         let Some(managed) = self.managed(id) else {
             return;
@@ -44,7 +48,8 @@ impl Machine {
         }
     }
 
-    /// Sends the shared turn to the back of the queue if its first message has changed.
+    /// Updates the head of the shared turn if its first message has changed. The new head gets a new order number,
+    /// which puts it behind the heads of the same priority.
     pub(super) fn advance_shared_turn(&mut self, tube: TubeId) {
         let first = self.first_unkeyed(tube);
         if self
@@ -61,7 +66,7 @@ impl Machine {
         self.set_unkeyed_head(tube, self.first_unkeyed(tube));
     }
 
-    /// The first message of the shared turn, at the place of that turn.
+    /// Returns the first message of the shared turn, with the turn's order number instead of its own.
     pub(super) fn first_unkeyed(&self, tube: TubeId) -> Option<ReadyKey> {
         let managed = self.managed(tube)?;
         let (message_group, ready_key) = managed.keyed_ready.first()?;

@@ -1,11 +1,11 @@
-//! How much time a worker gets for a message.
+//! Determines how long a worker may keep a message: its own time to run (TTR), or the queue's processing timeout.
 
 use trellis_types::{JobId, Seconds};
 
 use super::super::{Machine, jobs::Job};
 use crate::TubeId;
 
-/// The time to run of a message that has its queue's processing timeout at the time of each delivery.
+/// A TTR with this value means that each delivery uses the queue's current processing timeout.
 pub(super) const FOLLOWS_QUEUE: Seconds = Seconds(0);
 
 impl Machine {
@@ -16,7 +16,7 @@ impl Machine {
         timeout.unwrap_or_default().max(Seconds(1))
     }
 
-    /// A job's own time to run, or else that of its queue.
+    /// Returns the job's own TTR or, if it has none, its queue's processing timeout.
     pub(in super::super) fn ttr_of(&self, job: &Job) -> Seconds {
         match job.ttr {
             FOLLOWS_QUEUE => self.processing_timeout(job.tube),
@@ -24,8 +24,11 @@ impl Machine {
         }
     }
 
-    /// The time that a pull gets if it names none. Below level 3 a send copied the queue's timeout, and the
-    /// copy cannot be told from the time to run of a put. Such a message gets the longer of the two.
+    /// Returns the timeout for a pull that does not specify one.
+    ///
+    /// Below feature level 3, a send copied the queue's timeout into the message, and that copy cannot be distinguished
+    /// from the TTR of a put. A message created below level 3 therefore gets the longer of its TTR and the current
+    /// timeout.
     pub(super) fn pull_timeout(&self, job: &Job) -> Seconds {
         match job.id.0 < self.meta.first_level_3_job {
             true => job.ttr.max(self.processing_timeout(job.tube)),
@@ -33,7 +36,8 @@ impl Machine {
         }
     }
 
-    /// The time by which a hold is extended if the worker names none.
+    /// Returns the length to which a reservation is extended if the worker specifies none: its original length if that
+    /// is recorded, and otherwise the job's TTR.
     pub(in super::super) fn reservation_length(&self, id: JobId) -> Option<Seconds> {
         match self.reservations.get(&id)?.initial_ttr {
             Seconds(0) => self.jobs.get(id).map(|job| self.ttr_of(job)),

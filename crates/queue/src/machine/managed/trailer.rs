@@ -1,16 +1,17 @@
-//! Trailers: metadata that is stored behind a body, and so takes no memory whatever its size.
+//! Trailers: metadata, such as SQS attributes, that is stored at the end of a message's body. The state machine keeps
+//! only its length (design 16.8).
 
 use trellis_types::JobId;
 
 use super::{super::Machine, memory::TRAILER_BYTES};
 
 impl Machine {
-    /// The length of a job's trailer; 0 if it has none.
+    /// Returns the length of a job's trailer, or 0 if it has none.
     pub fn trailer_bytes(&self, job: JobId) -> u32 {
         self.trailers.get(&job).copied().unwrap_or_default()
     }
 
-    /// To be called before the job is admitted.
+    /// Records the length of a trailer. Call this before the job is inserted.
     pub(super) fn add_trailer(&mut self, job: JobId, bytes: u32) {
         if bytes > 0 {
             self.account_memory(0, TRAILER_BYTES);

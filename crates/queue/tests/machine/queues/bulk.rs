@@ -1,4 +1,4 @@
-//! What people do to many messages: to those that they chose, and to no other.
+//! Tests of bulk commands and of the listings from which their messages are selected.
 
 use super::*;
 
@@ -105,7 +105,7 @@ fn jobs_of_a_plain_tube_can_be_moved_and_deleted() {
 
 #[test]
 fn redrive_skips_a_dead_letter_whose_source_is_deleted_or_closed() {
-    // From level 4, a queue that was created again takes the place of the original.
+    // From level 4, a recreated queue of the same name counts as the source.
     for (level, moved, queue) in [(3, 0, "dead"), (4, 1, "mail")] {
         let (mut fixture, client) = setup_at_level(level);
         fixture.configure_queue(client, "dead", Policy::default());
@@ -172,7 +172,7 @@ fn paging_lists_each_message_once_while_new_ones_arrive() {
     assert_eq!(listed, (1..=10).collect::<Vec<_>>());
 }
 
-/// Whatever a worker of the dead-letter queue did with them.
+/// The listing includes dead letters that a worker of the dead-letter queue has buried or released.
 #[test]
 fn dead_letters_are_listed_whether_ready_delayed_or_buried() {
     let (mut fixture, client) = setup();
@@ -188,7 +188,7 @@ fn dead_letters_are_listed_whether_ready_delayed_or_buried() {
         assert_eq!(fixture.try_reserve(client, &["mail"]), Some(*job));
         fixture.release(client, *job, 0, 0);
     }
-    // Two are buried there, and two rest because they failed there, too. One that died nowhere is beside them.
+    // In the dead-letter queue, bury two and put two into backoff. Then add a message that is not a dead letter.
     for number in 0..4 {
         let job = fixture
             .try_reserve(client, &["dead"])
@@ -224,7 +224,7 @@ fn dead_letters_are_listed_whether_ready_delayed_or_buried() {
     assert_eq!(fixture.message(jobs[0]).queue, name("mail"));
 }
 
-/// A worker of the dead-letter queue buried it there: it is tried there again, and may still go back.
+/// A dead letter that was buried in the dead-letter queue is retried there, and can still be redriven afterward.
 #[test]
 fn a_retry_in_the_dead_letter_queue_stays_there() {
     let (mut fixture, client) = setup();
@@ -253,7 +253,7 @@ fn a_retry_in_the_dead_letter_queue_stays_there() {
     assert_eq!(fixture.message(job).queue, name("mail"));
 }
 
-/// Whoever looks holds up the cluster meanwhile.
+/// A listing blocks `apply` while it runs, so skipped entries must count toward its limit too.
 #[test]
 fn skipped_keyed_messages_count_as_examined() {
     let (mut fixture, client) = setup();

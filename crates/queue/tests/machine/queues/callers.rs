@@ -1,4 +1,5 @@
-//! What one caller cannot do to another.
+//! Tests that callers are isolated from each other: idempotency keys are scoped, and a dead-letter queue's deliveries
+//! cannot be settled through its source.
 
 use trellis_queue::managed::IdempotencyKey;
 

@@ -1,10 +1,10 @@
-//! A fault of the cluster costs no attempt; a fault of the worker does.
+//! Tests that a timeout or disconnect counts as a failure only if no cluster fault overlapped the delivery (ADR 0015).
 
 use trellis_queue::{DiscardReason, LeaderCommand};
 
 use super::{super::fixture::incarnation, *};
 
-/// A message on its only attempt, delivered for 30 s.
+/// Delivers a message that has no retries, with a timeout of 30 s.
 fn setup_in_flight(level: u32, lease: bool) -> (Fixture, SessionId, PulledMessage) {
     let (mut fixture, client) = setup_at_level(level);
     fixture.configure_queue(

@@ -1,4 +1,4 @@
-//! Deleting a queue together with its messages.
+//! Tests of deleting a queue together with its messages.
 
 use trellis_queue::{LeaderCommand, managed::Purge};
 

@@ -1,4 +1,4 @@
-//! Message history and the identity of workers.
+//! Tests of message history, including the worker that it records for each attempt.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ fn reserve(queue: &str) -> Command {
 }
 
 impl Fixture {
-    /// The records of the last entry.
+    /// Returns the history records that the last log entry emitted.
     pub(super) fn records(&self) -> Vec<HistoryRecord> {
         let records = self
             .last_outcome
@@ -212,7 +212,7 @@ fn a_new_cluster_keeps_the_records_and_reports_a_gap_until_it_began() {
     assert_eq!(fixture.machine.history_segments(&name("q")).len(), 1);
 }
 
-/// The previous release ignores the fields that it does not know.
+/// The previous release ignores these fields, so below level 3 they must not affect the state.
 #[test]
 fn below_level_3_history_and_workers_leave_no_trace() {
     let run = |uses_new_fields: bool| -> Machine {

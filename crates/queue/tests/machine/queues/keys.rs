@@ -1,4 +1,4 @@
-//! Keys: their order, their limits, their turns.
+//! Tests of the per-key policy: ordering, concurrency limits and fairness.
 
 use trellis_queue::managed::PerKeyPolicy;
 
@@ -36,7 +36,7 @@ fn an_ordered_key_delivers_its_next_message_only_after_the_previous_one_is_done(
         "key a is blocked by its first message"
     );
 
-    // Its failure keeps the key waiting, through its whole rest.
+    // The failed message blocks its key throughout the backoff.
     fixture.fail_lease(client, "mail", lease);
     assert_eq!(fixture.lease_one(client, "mail"), None);
     let worker = fixture.new_session();
@@ -85,7 +85,7 @@ fn per_key_concurrency_limits_messages_in_flight() {
     assert!(keys[0].blocked);
     fixture.settle(client, "mail", pulled[0], Disposition::Ack);
     assert_eq!(fixture.pull_messages(client, pull("mail", 10)).len(), 1);
-    // A changed limit is in force at once.
+    // A changed limit takes effect at once.
     fixture.configure_queue(client, "mail", per_key(PerKeyPolicy::default()));
     assert_eq!(fixture.pull_messages(client, pull("mail", 10)).len(), 2);
 }
@@ -109,7 +109,8 @@ fn a_fair_queue_delays_a_small_key_by_at_most_one_message() {
     assert!(first.contains(&small), "{first:?}");
 }
 
-/// The same with 100,000: without the machine's own check, which looks at everything each time.
+/// The large key has 100,000 messages. The test bypasses the fixture, which would check the whole state after every
+/// entry.
 #[test]
 fn a_fair_queue_serves_a_small_key_despite_a_huge_backlog() {
     let (mut fixture, client) = setup();
@@ -178,7 +179,7 @@ fn a_message_keeps_its_key_through_dead_lettering_and_retry() {
     );
 }
 
-/// Clients of beanstalkd name a priority when they give a job back, most often a default.
+/// A beanstalkd `release` always sets a priority, often a library's default, which must not reorder an ordered key.
 #[test]
 fn a_released_message_stays_the_first_of_its_ordered_key() {
     let (mut fixture, client) = setup();
@@ -192,7 +193,7 @@ fn a_released_message_stays_the_first_of_its_ordered_key() {
     );
     fixture.at(13).tick();
     assert_eq!(fixture.try_reserve(client, &["mail"]), Some(first));
-    // Elsewhere the new priority counts.
+    // If keys are not ordered, the new priority applies.
     fixture.configure_queue(client, "fax", per_key(PerKeyPolicy::default()));
     let demoted = fixture.send_message(client, "fax", keyed_message("a"));
     let next = fixture.send_message(client, "fax", keyed_message("a"));

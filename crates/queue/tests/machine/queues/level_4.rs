@@ -1,4 +1,5 @@
-//! Rules that change at feature level 4, each beside its result at level 3. Retention has its own module.
+//! Tests of the rules that change at feature level 4. Each compares the results at levels 3 and 4. Retention is tested
+//! separately.
 
 use trellis_queue::{
     LeaderCommand,

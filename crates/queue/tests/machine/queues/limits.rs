@@ -1,4 +1,4 @@
-//! What a queue refuses, holds back and drops.
+//! Tests of a queue's limits: size, daily quota, concurrency, rate and retention.
 
 use trellis_queue::managed::{PerKeyPolicy, Rate};
 
@@ -121,7 +121,8 @@ fn messages_expire_after_the_retention_period_and_not_before() {
     assert_eq!(fixture.totals("mail").expired, 1);
 }
 
-/// Its key shows none of them while another message of it is under way.
+/// While one message of an ordered key is in flight, the others are not in the tube's ready set. They must still
+/// expire.
 #[test]
 fn messages_of_a_blocked_key_expire_too() {
     for keys in [1, 500] {

@@ -1,4 +1,4 @@
-//! The memory limit of replicated state.
+//! Tests of the memory limit for replicated state (ADR 0018).
 
 use trellis_queue::managed::{Dedup, DedupMode, DocumentKind, IdempotencyKey, ReplaceDocument};
 use trellis_types::limits::JOB_MEMORY_BYTES;

@@ -1,4 +1,4 @@
-//! Managed queues: stories for each rule, and many random ones.
+//! Tests of managed queues in the state machine, and the fixture methods that they share.
 
 mod bulk;
 mod callers;
@@ -32,7 +32,7 @@ use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};
 
 use super::fixture::{Fixture, name};
 
-/// A cluster at the newest level, and somebody in it.
+/// Returns a state machine at the newest feature level, and a client session.
 fn setup() -> (Fixture, SessionId) {
     setup_at_level(trellis_queue::FEATURE_LEVEL)
 }
@@ -44,7 +44,7 @@ fn setup_at_level(level: u32) -> (Fixture, SessionId) {
     (fixture, client)
 }
 
-/// The policy of a queue that tries a message again after 10 s, twice.
+/// Returns a policy with two retries and an initial backoff of 10 s.
 fn two_retries() -> Policy {
     Policy {
         max_retries: Some(2),
@@ -155,7 +155,7 @@ impl Fixture {
         }
     }
 
-    /// The one message that a lease gets, if there is one.
+    /// Pulls one message without waiting, and returns its lease.
     fn lease_one(&mut self, session: SessionId, queue: &str) -> Option<PulledMessage> {
         let pulled = self.pull_messages(session, pull(queue, 1));
         assert!(pulled.len() <= 1);
@@ -184,7 +184,7 @@ impl Fixture {
         }
     }
 
-    /// Processes messages one at a time until none is deliverable.
+    /// Pulls and acknowledges messages one at a time until none can be delivered, and returns their IDs.
     fn drain(&mut self, session: SessionId, queue: &str) -> Vec<JobId> {
         std::iter::from_fn(|| {
             let lease = self.lease_one(session, queue)?;
@@ -236,7 +236,7 @@ impl Fixture {
         self.managed_reply(session, Command::Bulk(Box::new(command)))
     }
 
-    /// The client's connection breaks while its node goes on.
+    /// Breaks the client's connection. Its node stays healthy.
     fn disconnect(&mut self, session: SessionId) {
         let undelivered = UndeliveredJobs::default();
         let close = Command::CloseSession {

@@ -1,4 +1,5 @@
-//! Order within a key when messages return or move, and the turn of messages without a key.
+//! Tests that a key's messages stay in order when they are released, moved or redriven, and that messages without a key
+//! share one turn (ADR 0016).
 
 use trellis_queue::managed::{
     DeadLetterReason, ExhaustedAction, ImportedDeadLetter, ImportedState, PerKeyPolicy,
@@ -17,7 +18,8 @@ fn fifo() -> Policy {
     }
 }
 
-/// Queue `a`, whose dead letters go to `b`, with three messages of one key and rising urgency.
+/// Creates the ordered queue `a` with the dead-letter queue `b`, and sends three messages of one key, each more urgent
+/// than the last.
 fn setup_three_messages() -> (Fixture, SessionId, [JobId; 3]) {
     let (mut fixture, client) = setup();
     fixture.configure_queue(client, "b", fifo());
@@ -141,7 +143,7 @@ fn nothing_moves_unless_everything_fits() {
             fixture.apply_bulk(client, "a", &jobs, BulkOperation::Move(name("b"))),
             ManagedReply::Refused(error)
         );
-        // Dead letters ignore the limits: they have nowhere else to go.
+        // Dead-lettering ignores the limits of the target, because the messages have nowhere else to go.
         (0..3).for_each(|_| fixture.reject_next(client, "a"));
         fixture.configure_queue(client, "a", policy);
         fixture.apply_bulk(client, "b", &jobs, BulkOperation::Redrive);

@@ -1,4 +1,4 @@
-//! Leases: who names the newest one is heard.
+//! Tests of pulls, leases and settlements.
 
 use trellis_queue::managed::IdempotencyKey;
 
@@ -28,7 +28,7 @@ fn a_lease_survives_its_connection_and_its_node_and_ends_by_time() {
     assert_eq!(fixture.message(job).phase, Phase::InFlight);
     fixture.at(91).tick();
     let view = fixture.message(job);
-    // Its node died meanwhile, so the timeout does not count.
+    // A node failed during the delivery, so the timeout does not count as a failure.
     assert_eq!((view.phase, view.failures), (Phase::Ready, 0));
 }
 

@@ -1,5 +1,8 @@
-//! Anything in any order. After every entry the machine is the one that its rows make, nobody waits
-//! beside a message that is offered, and every message is accounted for ([`Machine::check`]).
+//! Property tests that apply random commands, faults and upgrades to managed queues.
+//!
+//! After every entry, the fixture runs [`Machine::check`]. It verifies that the state equals one loaded from its rows,
+//! that no session of a live node is blocked while a message could be delivered to it, and that the totals account for
+//! every message.
 //!
 //! [`Machine::check`]: trellis_queue::Machine::check
 
@@ -332,7 +335,7 @@ proptest! {
         for (step, (ms, session, event, command)) in steps.into_iter().enumerate() {
             for (level, at) in [(3, upgrade_at), (4, upgrade_at + steps_at_level_3)] {
                 if step == at {
-                    // A restore raises the level in the image instead.
+                    // A restore raises the level by editing the rows instead, which must also yield a valid state.
                     let restored = Machine::load(fixture.machine.rows().map(|mut row| {
                         if let Row::Meta(meta) = &mut row {
                             meta.raise_level(level);
@@ -360,7 +363,7 @@ proptest! {
                 11 => fixture.apply_leader_command(LeaderCommand::RecordQueueFault(name("a"))),
                 _ => {}
             }
-            // `says` asserts the machine's own check after every entry.
+            // `submit` runs `Machine::check` after the entry.
             fixture.submit(sessions[session], command);
         }
     }

@@ -1,4 +1,5 @@
-//! From level 4, no message is delivered after its retention period, and each is discarded soon.
+//! Tests of retention from feature level 4: no message is delivered after its retention period, and expired messages
+//! are discarded promptly.
 
 use trellis_queue::{LeaderCommand, Machine, Row, managed::PerKeyPolicy};
 use trellis_types::limits;
@@ -123,7 +124,7 @@ fn the_time_between_a_backup_and_its_restore_does_not_count() {
     };
     let [ready, delayed] = [message("ready"), delayed]
         .map(|new_message| fixture.send_message(client, "q", new_message));
-    // Two restores, each from a backup that lay unused for about 100 s.
+    // Restore twice, each time from a backup that is about 100 s old.
     for (backup_at, restore_at) in [(4, 100), (103, 200)] {
         let now = fixture.at(backup_at).tick().machine.now();
         let rows = fixture.machine.rows().map(|mut row| {

@@ -1,9 +1,9 @@
-//! Retries and death, for workers that know nothing of them.
+//! Tests of retries and dead-lettering with unmodified beanstalkd workers, and of creating and deleting queues.
 
 use super::*;
 
-/// Takes the job of a tube and releases it at once, as a worker does whose handler failed. How long the
-/// job stays away.
+/// Reserves a job and releases it at once, as a beanstalkd worker does after an error. Advances `at` to the end of the
+/// backoff and returns its length, or `None` if no retry is scheduled.
 fn fail_once(fixture: &mut Fixture, at: &mut u64, session: SessionId, tube: &str) -> Option<u64> {
     let job = fixture.at_ms(*at).try_reserve(session, &[tube])?;
     assert_eq!(fixture.release(session, job, 0, 0), CommandReply::Released);
@@ -107,7 +107,7 @@ fn the_loss_of_a_node_costs_no_retry() {
     assert_eq!((view.phase, view.failures), (Phase::Ready, 0));
 }
 
-/// Who gives an old tube a policy must not begin to lose jobs.
+/// Converting a tube that has had jobs must not make it discard any.
 #[test]
 fn without_a_dead_letter_queue_a_converted_tube_buries_and_a_new_queue_drops() {
     let no_retries = Policy {

@@ -1,4 +1,4 @@
-//! Sending once, however often one asks.
+//! Tests of sends: deduplication IDs, idempotency keys, positions, and sends that accompany a document write.
 
 use trellis_queue::managed::{Dedup, DedupMode, IdempotencyKey};
 
@@ -204,7 +204,7 @@ fn replacing_a_document_requires_its_current_version() {
     else {
         panic!("the document was not created")
     };
-    // Two leaders fire the same run.
+    // Two leaders try to fire the same run of a schedule. Only the first may send its message.
     let first = fixture.managed_reply(client, write(version, Some("b"), true));
     assert!(matches!(
         first,

@@ -1,4 +1,5 @@
-//! The state that SQS needs: trailers, runs, delays in turn, full deduplication windows and the first delivery.
+//! Tests of the features that the SQS frontend needs: trailers, consecutive pulls, delays that keep key order, full
+//! deduplication windows and the time of the first delivery (ADR 0020).
 
 use trellis_queue::{
     LEVEL_3, Machine,

@@ -1,4 +1,4 @@
-//! What a queue remembers of its past.
+//! Tests of a queue's totals and statistics over time.
 
 use trellis_queue::managed::Resolution;
 

@@ -1,4 +1,4 @@
-//! Lengths of leases, the start of retention, and ages.
+//! Tests of lease lengths, the start of the retention period, and the age of the oldest message.
 
 use trellis_queue::{DiscardReason, managed::PerKeyPolicy};
 

@@ -1,4 +1,4 @@
-//! What sessions say.
+//! The reference model's implementation of batches and client commands.
 
 use trellis_queue::{Batch, BatchStatus, Command, CommandReply, CommandStatus, Event};
 use trellis_types::{IncarnationId, JobId, Seconds, SessionId, Timestamp, TubeName};
@@ -358,7 +358,9 @@ impl ReferenceModel {
         CommandReply::Kicked(kicked)
     }
 
-    /// Of which of them no client was told, `unseen` says by number and job.
+    /// Releases the jobs of the sessions that `is_affected` selects, in reservation order, or orphans them until
+    /// `orphan_until`. `is_undelivered` decides from the sequence number and job whether the client never received a
+    /// reservation.
     pub(super) fn release_reservations(
         &mut self,
         is_affected: impl Fn(SessionId) -> bool,

@@ -1,4 +1,4 @@
-//! What the leader says.
+//! The reference model's implementation of leader commands.
 
 use trellis_queue::{Event, LeaderCommand, Setting};
 use trellis_types::{IncarnationId, Timestamp};
@@ -66,7 +66,7 @@ impl ReferenceModel {
                     self.dispatch();
                 }
             }
-            // It knows no other groups, and no queues.
+            // A tick needs no action, and the model does not support sharding, managed queues or skipped IDs.
             LeaderCommand::Tick
             | LeaderCommand::RecordFault
             | LeaderCommand::RecordQueueFault(_)

@@ -1,4 +1,4 @@
-//! Everything that can be asked, counted from scratch.
+//! The reference model's queries, which compute each result from scratch.
 
 use trellis_queue::{IncarnationView, JobView, ServerView, TubeView};
 use trellis_types::{IncarnationId, JobId, NodeId, Seconds, SessionId, Timestamp, TubeName};

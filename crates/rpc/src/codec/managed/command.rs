@@ -1,3 +1,5 @@
+//! Converts the commands of managed queues to and from protobuf.
+
 use trellis_queue::managed::{
     BulkCommand, BulkOperation, Cutoff, Dedup, Disposition, DropQueue, IdempotencyKey,
     ImportedDeadLetter, ImportedState, Message, Phase, PullCommand, Purge, ReplaceDocument,
@@ -132,7 +134,7 @@ pub(in super::super) fn decode_send(send: pb::SendCommand) -> Option<SendCommand
             },
         })
     };
-    // Collecting into an `Option` loses the length, and these elements are expensive to move.
+    // Collecting into an `Option` would not preallocate the vector, and these elements are expensive to move.
     let mut messages = Vec::with_capacity(send.messages.len());
     for encoded in send.messages {
         messages.push(message(encoded)?);

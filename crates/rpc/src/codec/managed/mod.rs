@@ -1,5 +1,6 @@
-//! Managed queues as protobuf, and back. What comes back as `None` uses a word that this binary does not
-//! know.
+//! Converts the commands and rows of managed queues to and from protobuf.
+//!
+//! The decoders return `None` for an unknown enum value, an invalid tube name or a missing required field.
 
 mod command;
 mod row;

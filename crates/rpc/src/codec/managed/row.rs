@@ -1,3 +1,5 @@
+//! Converts the state rows of managed queues to and from protobuf.
+
 use trellis_queue::{
     TubeId,
     managed::{

@@ -1,4 +1,4 @@
-//! What goes through the bytes comes back as it was.
+//! Round-trip tests for the commands and rows of managed queues.
 
 use bytes::Bytes;
 use trellis_queue::{Batch, EntryContent, LeaderCommand};
@@ -208,7 +208,7 @@ fn every_command_round_trips() {
     assert_eq!(decode_batch(encode_batch(&batch)), Ok(batch));
 }
 
-/// The rows of a machine in which all this was done.
+/// Applies the sample commands, except the bulk ones, and round-trips the resulting rows.
 #[test]
 fn every_row_round_trips() {
     let mut machine = Machine::new();

@@ -1,8 +1,8 @@
-//! The file that names the segment that is being written.
+//! The `ACTIVE` file, which identifies the segment that is being written.
 //!
-//! The segments alone cannot show that the newest of them is missing or short: what remains is a valid, older log. This
-//! file records that segment's first group and length. It is updated after that group is synced and before the group is
-//! acknowledged, so a crash never leaves it ahead of the log.
+//! The segments alone cannot show that the newest of them is missing or too short, because what remains is a valid,
+//! older log. This file records that segment's first write number and its length. It is updated after that write is
+//! synced and before it is acknowledged, so a crash never leaves the file ahead of the log.
 //!
 //! Earlier releases ignore the file. It may therefore be absent or out of date, and is only a lower bound.
 
@@ -18,18 +18,20 @@ use crate::data_dir::replace_file;
 
 pub(super) const FILE_NAME: &str = "ACTIVE";
 
-/// The open file. It is one sector, which is overwritten in place, so an update is atomic and needs no free space.
+/// The open `ACTIVE` file. It is one sector, which is overwritten in place, so an update is atomic and needs no free
+/// space.
 pub(super) struct ActiveFile {
     file: File,
     sync: bool,
 }
 
 impl ActiveFile {
-    /// Checks that `chain` includes the recorded segment with its recorded length.
+    /// Checks that the log reaches the recorded segment and, if that segment is still live, that it has the recorded
+    /// length.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if it does not, or if the file is damaged; otherwise the I/O error.
+    /// `InvalidData` if a check fails or the file is damaged.
     pub(super) fn verify(dir: &Path, layout: &LogLayout) -> io::Result<()> {
         let bytes = match fs::read(dir.join(FILE_NAME)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -78,7 +80,8 @@ impl ActiveFile {
         Ok(Self { file, sync })
     }
 
-    /// Records the segment of this many sectors that begins with `group`. That group must be on disk.
+    /// Records that the active segment starts with write `first_write` and has `sectors` sectors. That write must
+    /// already be synced.
     pub(super) fn record(&self, first_write: u64, sectors: u32) -> io::Result<()> {
         let header = SectorHeader {
             write_number: first_write,

@@ -1,28 +1,31 @@
+//! Encodes the records of one atomic write into checksummed sectors.
+
 use super::record::LogRecord;
 use super::sector::{self, PAYLOAD_BYTES, SECTOR_BYTES, SectorHeader};
 use super::segment::AlignedBuffer;
 
-/// Bytes before the first line of a group: the first group that still counts.
+/// The size of the field that precedes a write's records: the number of the oldest live write.
 pub(super) const WRITE_HEADER_BYTES: usize = 8;
 
-/// More than this is given back after the group that needed it.
+/// The encoder replaces a buffer larger than this at the next smaller write, so that one huge write does not hold
+/// memory permanently.
 const RETAINED_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of the content of a group.
+/// Returns the size of a write's payload, without sector headers and padding.
 pub(super) fn payload_bytes<'a>(records: impl IntoIterator<Item = &'a LogRecord<'a>>) -> usize {
     let records: usize = records.into_iter().map(LogRecord::encoded_len).sum();
     WRITE_HEADER_BYTES + records
 }
 
-/// Where groups are laid out in sectors before they are written.
+/// Encodes writes into a reusable, sector-aligned buffer.
 #[derive(Default)]
 pub(super) struct AtomicWriteEncoder {
     buffer: AlignedBuffer,
 }
 
 impl AtomicWriteEncoder {
-    /// The sectors of group `group` with `lines`, which are `bytes` bytes as [`bytes`] has it and
-    /// take `count` sectors. No group before `oldest` counts any more.
+    /// Returns the sectors of a write that contains `records` and declares the writes before `oldest_live` obsolete.
+    /// `sector_count` must match the [`payload_bytes`] of the records.
     pub(super) fn encode(
         &mut self,
         (write_number, attempt): (u64, u32),
@@ -34,7 +37,8 @@ impl AtomicWriteEncoder {
         if self.buffer.size() < size || self.buffer.size() > RETAINED_BUFFER_BYTES_MAX.max(size) {
             self.buffer = AlignedBuffer::new(size);
         }
-        // A kill may end a write where a page of this process ends: never within a sector.
+        // If the process is killed, the kernel may stop the write at a page boundary of this buffer. The alignment
+        // makes that a sector boundary.
         let sectors = &mut self.buffer.as_mut_slice()[..size];
         let mut position = 0;
         let mut append = |mut bytes: &[u8]| {

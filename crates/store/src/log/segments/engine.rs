@@ -1,3 +1,5 @@
+//! Opens the segment files, appends atomic writes to them, and reads frames through the in-memory index.
+
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
@@ -25,10 +27,10 @@ use crate::data_dir::sync_dir;
 use crate::free_space::free_space;
 use crate::options::LogOptions;
 
-/// The log in segments.
+/// The [`LogEngine`] that stores the log in segment files.
 pub(crate) struct SegmentLog {
     sync: bool,
-    /// Sectors of a segment.
+    /// The number of sectors in a regular segment.
     segment_sectors: u32,
     index: RwLock<FrameIndex>,
     appender: Mutex<Appender>,
@@ -36,35 +38,35 @@ pub(crate) struct SegmentLog {
     active: ActiveFile,
 }
 
-/// Where the next group goes. Whoever writes has it.
+/// The position of the next write. Its mutex serializes all writes.
 struct Appender {
-    /// All segments that count, oldest first, with their first groups. The last one is written.
+    /// The live segments, oldest first, each with the number of its first write. The last one is the active segment.
     live_segments: VecDeque<(Arc<Segment>, u64)>,
+    /// The handle for writing to the active segment.
     file: Option<File>,
-    /// The sector behind the last group.
+    /// The first unused sector of the active segment.
     next_sector: u32,
-    /// The number of the next group.
+    /// The number of the next write.
     next_write: u64,
     attempt: u32,
     encoder: AtomicWriteEncoder,
-    /// What is on the disk may not be what was written: nothing more is.
+    /// Set after a failed write. The content of the disk is then unknown, so all further writes are rejected.
     has_failed: bool,
-    /// Syncs that came back.
+    /// The number of completed syncs of appends, for tests.
     syncs: u64,
 }
 
 impl SegmentLog {
-    /// Opens or makes the log in `dir`: reads every sector of it. Of a write that a crash left
-    /// unfinished nothing is left after that.
+    /// Opens or creates the log in `dir`, reading every sector. A torn last write is discarded.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if it is damaged, and then nothing was changed; else what the disk said.
+    /// `InvalidData` if the log is damaged, in which case no file was changed.
     pub(crate) fn open(dir: &Path, options: &LogOptions) -> io::Result<Self> {
         if !dir.exists() {
             fs::create_dir_all(dir)?;
         }
-        // Even if it was there: a process that was killed may have made it just before.
+        // Sync the parent even if `dir` existed, because a killed process may have created it without syncing.
         if options.sync {
             dir.parent().map_or(Ok(()), sync_dir)?;
         }
@@ -86,7 +88,7 @@ impl SegmentLog {
         for path in temp_files {
             fs::remove_file(path)?;
         }
-        // A file may have got its name just before a process ended.
+        // A killed process may have renamed a new segment without syncing the directory.
         if options.sync {
             sync_dir(dir)?;
         }
@@ -152,6 +154,7 @@ impl SegmentLog {
         })
     }
 
+    /// Performs one atomic write, and makes its records visible to readers after it is synced.
     fn write_and_index(
         &self,
         appender: &mut Appender,
@@ -177,8 +180,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Writes `lines` as the next group; they are on the disk when it returns. Returns the segment,
-    /// where in it the group begins, and where in the group's content the lines do.
+    /// Writes and syncs `records` as the next atomic write. Returns the segment, the write's first sector, and the
+    /// offset of the first of `records` in the write's payload.
     fn write_to_disk(
         &self,
         appender: &mut Appender,
@@ -186,6 +189,8 @@ impl SegmentLog {
     ) -> io::Result<(Arc<Segment>, u32, usize)> {
         let (bytes, sectors) = encoded_size(records)?;
         let id = (appender.next_write, appender.attempt);
+        // The index does not include `records` yet, so the segments that a purge empties are freed by the following
+        // write.
         let first_write = self.index.read().oldest_write();
         let oldest_live = |appender: &Appender, fallback: u64| match first_write {
             Some(write_number) => appender.first_write_of_segment(write_number),
@@ -207,7 +212,7 @@ impl SegmentLog {
             return Ok((segment, first_sector, WRITE_HEADER_BYTES));
         }
 
-        // A new segment holds all names, so that those before it need not be kept for theirs.
+        // The first write of a segment repeats all named values, so that older segments need not be kept for them.
         let values = self.index.read().named_values().clone();
         let values = values
             .iter()
@@ -236,7 +241,8 @@ impl SegmentLog {
         Ok((segment, 0, WRITE_HEADER_BYTES + all_bytes - bytes))
     }
 
-    /// The last group says that no group before `oldest` counts.
+    /// Moves the segments that precede write `oldest_live` to the pool. The caller has synced a write that declares
+    /// them obsolete.
     fn free_segments(&self, appender: &mut Appender, oldest_live: u64) {
         let obsolete = appender
             .live_segments
@@ -251,7 +257,8 @@ impl SegmentLog {
         }
     }
 
-    /// The frames of `run` from `wanted` on, below `end`, until they are `bytes_max` bytes.
+    /// Reads the frames of `run` with indexes in `start..end`. It stops once their size has reached `bytes_max`, but
+    /// reads at least one.
     fn read_run(
         run: &FrameRun,
         start: u64,
@@ -283,7 +290,7 @@ impl SegmentLog {
         Ok(frames)
     }
 
-    /// Syncs that came back.
+    /// Returns the number of completed syncs of appends.
     #[cfg(test)]
     pub(super) fn syncs(&self) -> u64 {
         self.appender.lock().syncs
@@ -301,7 +308,7 @@ impl SegmentLog {
 }
 
 impl Appender {
-    /// The first group of the segment that holds `group`.
+    /// Returns the number of the first write in the segment that contains write `write_number`.
     fn first_write_of_segment(&self, write_number: u64) -> u64 {
         let next = self
             .live_segments
@@ -330,7 +337,7 @@ impl LogEngine for SegmentLog {
         let (mut frames, mut bytes) = (Vec::new(), 0_usize);
         let mut range = range;
         while frames.is_empty() || bytes < bytes_max {
-            // While the run is held its segment is not written again.
+            // `run` holds a reference to its segment, which keeps the pool from reusing the file during the read.
             let Some((start, run)) = self.index.read().find(&range) else {
                 break;
             };
@@ -351,7 +358,7 @@ impl LogEngine for SegmentLog {
     }
 
     fn reclaim(&self) -> io::Result<()> {
-        // Says what does not count any more; the segments of before that are freed.
+        // An empty write records the oldest live write, which frees the segments that the latest purge emptied.
         self.write(&[])?;
         self.pool.reclaim()
     }
@@ -361,14 +368,14 @@ impl LogEngine for SegmentLog {
     }
 }
 
-/// Bytes and sectors of a group with `lines`.
+/// Returns the payload size in bytes and the number of sectors of a write with `records`.
 fn encoded_size(records: &[LogRecord<'_>]) -> io::Result<(usize, u32)> {
     let bytes = atomic_write::payload_bytes(records);
     let sectors = u32::try_from(sector::sectors_for(bytes)).map_err(io::Error::other)?;
     Ok((bytes, sectors))
 }
 
-/// Writes sectors from sector `at` on; they are on the disk when it returns. How many syncs came back: none or one.
+/// Writes `content` at `first_sector`, and syncs it if `sync` is set. Returns the number of syncs, 0 or 1.
 fn write_sectors(file: &File, first_sector: u32, content: &[u8], sync: bool) -> io::Result<u64> {
     file.write_all_at(content, u64::from(first_sector) * SECTOR_BYTES as u64)?;
     if !sync || planted(Bug::FsyncSkipped) {
@@ -378,19 +385,19 @@ fn write_sectors(file: &File, first_sector: u32, content: &[u8], sync: bool) -> 
     Ok(1)
 }
 
-/// Writes the last group once more. Its write may have been ended by a failed sync, after which it
-/// can be read and is not on the disk.
+/// Writes the sectors `start..end` again, and returns the open file. If the previous process ended with a failed sync,
+/// its last write may be readable from the page cache without being on disk.
 fn rewrite_last_write(segment: &Segment, start: u32, end: u32, sync: bool) -> io::Result<File> {
     let file = segment.open_for_writing()?;
     let mut buffer = AlignedBuffer::new((end - start) as usize * SECTOR_BYTES);
     let content = buffer.as_mut_slice();
-    // As the start has seen it: through the page cache.
+    // Read through the page cache, as the scan did, to get the same bytes that it verified.
     File::open(&segment.path)?.read_exact_at(content, u64::from(start) * SECTOR_BYTES as u64)?;
     write_sectors(&file, start, content, sync)?;
     Ok(file)
 }
 
-/// Carries out all groups that count, in order.
+/// Builds the index by replaying the records of all live writes in order.
 fn build_index(layout: &LogLayout) -> io::Result<FrameIndex> {
     let mut index = FrameIndex::default();
     for (segment, writes) in &layout.live {

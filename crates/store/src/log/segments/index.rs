@@ -1,3 +1,8 @@
+//! The sparse in-memory index that locates frames in the segment files, and the current named values.
+//!
+//! The index has a *mark* only about every 64 KiB of log, at each new segment and after each truncation. A read starts
+//! at the preceding mark and skips forward. The index is not stored: recovery rebuilds it by replaying the records.
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
@@ -10,28 +15,28 @@ use super::record::LogRecord;
 use super::segment::Segment;
 use crate::codec;
 
-/// A mark each so many sectors: a read that begins between two of them passes over that much.
+/// The distance at which a new mark is added. It bounds how much a read has to skip before its first frame.
 const MARK_INTERVAL_SECTORS: u32 = 128;
 
-/// Which frames there are.
+/// The indexes `first..end` of the frames that the log contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct FrameRange {
     first: u64,
-    /// Where the next one goes; `first` if there is none.
+    /// The index of the next frame. It equals `first` if the log is empty.
     end: u64,
 }
 
-/// What a line does to the frames.
+/// The effect of a record on the range of frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RangeChange {
     Unchanged,
-    /// One more at the end.
+    /// One frame was added at the end.
     Appended,
-    /// Those before the new first are gone.
+    /// Frames were removed from the start.
     Purged,
-    /// Those from the new end on are gone.
+    /// Frames were removed from the end.
     Truncated,
-    /// All are gone.
+    /// All frames were removed.
     Emptied,
 }
 
@@ -40,9 +45,7 @@ impl FrameRange {
         self.first >= self.end
     }
 
-    /// # Errors
-    ///
-    /// It would leave a hole, or replace a frame.
+    /// Updates the range for `record`. Fails if the record would leave a gap or overwrite a frame.
     fn apply(&mut self, record: &LogRecord<'_>) -> io::Result<RangeChange> {
         let Self { first, end } = *self;
         match *record {
@@ -84,41 +87,39 @@ impl FrameRange {
     }
 }
 
-/// Where a run of frames begins; the next mark is where it ends. Within a run the frames lie one
-/// behind the other in one segment, with nothing of theirs removed from between.
+/// The location of the frame `index`, which starts a *run* that ends at the next mark. The frames of a run are stored
+/// in order in one segment, with no truncated frames between them.
 struct IndexMark {
     index: u64,
     offset: RecordOffset,
     segment: Arc<Segment>,
 }
 
-/// A run of frames, or a part of one.
+/// The frames from one mark to the next.
 pub(super) struct FrameRun {
     pub(super) segment: Arc<Segment>,
-    /// Where frame `index` begins.
+    /// The location of the run's first frame, whose index is `index`.
     pub(super) offset: RecordOffset,
     pub(super) index: u64,
-    /// The index behind the run.
+    /// The index after the run's last frame.
     pub(super) end: u64,
 }
 
-/// What is where: all that must be in memory of the log on disk.
+/// All that the engine keeps in memory about the log's content.
 #[derive(Default)]
 pub(super) struct FrameIndex {
     frames: FrameRange,
-    /// By index and by place alike.
+    /// Sorted by frame index, which is also the order in which the frames were written.
     marks: VecDeque<IndexMark>,
-    /// The next frame begins a run in any case.
+    /// Set by a truncation. The next frame must start a new run, because the truncated frames are still in the file
+    /// before it.
     needs_mark: bool,
     named_values: BTreeMap<String, Bytes>,
 }
 
 impl FrameIndex {
-    /// Whether `lines` can be carried out, before they are written.
-    ///
-    /// # Errors
-    ///
-    /// What would go wrong.
+    /// Checks, before they are written, that `records` can be encoded and would neither leave a gap nor overwrite a
+    /// frame.
     pub(super) fn check(&self, records: &[LogRecord<'_>]) -> io::Result<()> {
         let mut frames = self.frames;
         for record in records {
@@ -130,11 +131,11 @@ impl FrameIndex {
         Ok(())
     }
 
-    /// Carries out a line that lies at `place` of `segment`.
+    /// Updates the index for a record that is stored at `offset` in `segment`.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if it can't follow the lines before it.
+    /// `InvalidData` if the record would leave a gap or overwrite a frame.
     pub(super) fn apply(
         &mut self,
         record: &LogRecord<'_>,
@@ -188,7 +189,7 @@ impl FrameIndex {
         Ok(())
     }
 
-    /// The run with the first frame of `range` that there is, and which frame that is.
+    /// Returns the index of the first stored frame in `range`, and the run that contains it.
     pub(super) fn find(&self, range: &Range<u64>) -> Option<(u64, FrameRun)> {
         let start = range.start.max(self.frames.first);
         if start >= range.end.min(self.frames.end) {
@@ -209,7 +210,8 @@ impl FrameIndex {
         Some((start, run))
     }
 
-    /// The group with the oldest frame, if there is any.
+    /// Returns the number of the oldest write that reads may still need, which is that of the first mark. Returns
+    /// `None` if the log has no frames.
     pub(super) fn oldest_write(&self) -> Option<u64> {
         self.marks.front().map(|mark| mark.offset.write_number)
     }

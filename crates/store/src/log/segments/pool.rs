@@ -1,3 +1,12 @@
+//! The pool of spare segments, which lets the log move to a new segment without waiting for a file to be created.
+//!
+//! Purged segments are returned to the pool. It keeps about as many as the log used between the last two purges, up to
+//! a limit, so a steady workload creates no files. A background thread deletes the surplus, and creates a spare
+//! whenever the pool is empty.
+//!
+//! A reader holds an `Arc` of the segment that it reads. The pool neither reuses nor deletes a segment while such a
+//! reference exists.
+
 use std::fs;
 use std::io;
 use std::path::PathBuf;
@@ -10,22 +19,18 @@ use parking_lot::{Condvar, Mutex};
 use super::sector::SECTOR_BYTES;
 use super::segment::{Segment, SegmentSpec};
 
-/// After this the making of a spare is tried again on a disk that had no room, and a file that
-/// somebody still reads is looked at again.
+/// How long the thread waits before it tries again to create a spare on a full disk, or to delete a file that is still
+/// being read.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A spare is made ahead of its time only where there is room for so many: to try whether there is
-/// any would take the last of it, again and again, from the state, which must not fail to write.
+/// A spare is created in advance only if the disk has space for this many segments. Otherwise each attempt would
+/// briefly use up the last free space, and could make a write of the state fail.
 const FREE_SEGMENTS_MIN: u64 = 2;
 
-/// Says how many bytes the file system has room for.
+/// Returns the free space of the file system, in bytes.
 pub(super) type FreeSpaceProbe = Box<dyn Fn() -> io::Result<u64> + Send + Sync>;
 
-/// Segments that hold nothing that counts: the next ones to be written. A thread sees to it that
-/// there is always one, so that no write waits for its making.
-///
-/// As many are kept as were used between two purges, up to a bound; so a log that grows and is purged, again and
-/// again, makes no new files.
+/// Owns the spare segments and the thread that creates and deletes them.
 pub(super) struct SegmentPool {
     context: Arc<PoolContext>,
     thread: Option<JoinHandle<()>>,
@@ -33,10 +38,10 @@ pub(super) struct SegmentPool {
 
 struct PoolContext {
     dir: PathBuf,
-    /// Of each.
+    /// The number of sectors in a regular segment. Only segments of this size are reused.
     segment_sectors: u32,
     sync: bool,
-    /// How many are kept.
+    /// The maximum number of spares that are kept after a purge.
     spares_max: usize,
     free_bytes: FreeSpaceProbe,
     state: Mutex<SegmentPoolState>,
@@ -45,21 +50,21 @@ struct PoolContext {
 
 struct SegmentPoolState {
     spares: Vec<Arc<Segment>>,
-    /// To be removed.
+    /// The segments that are to be deleted once no reader uses them.
     surplus: Vec<Arc<Segment>>,
-    /// The fewest spares there were since the last purge: so many are more than are needed.
+    /// The lowest number of spares since the last purge. That many were not needed.
     fewest_spares: usize,
-    /// The number of the next file.
     next_file_number: u64,
     is_creating: bool,
-    /// The disk had no room for one.
+    /// The latest attempt to create a spare found too little free space.
     is_disk_full: bool,
+    /// The error, other than a full disk, with which the thread failed to create a spare.
     error: Option<(io::ErrorKind, String)>,
     is_closed: bool,
 }
 
 impl SegmentPool {
-    /// Segments of `sectors` sectors each in `dir`, `most` at most; the next new one has number `next`.
+    /// Starts the pool with the `spares` that recovery found. Those of a size other than `segment_sectors` are deleted.
     pub(super) fn new(
         dir: PathBuf,
         (segment_sectors, spares_max, sync): (u32, usize, bool),
@@ -98,17 +103,13 @@ impl SegmentPool {
         })
     }
 
-    /// A segment to write into. Made here only if there is none although the thread did what it
-    /// could.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Removes a spare from the pool. If none is usable and the thread is not creating one, this creates a segment
+    /// itself.
     pub(super) fn take(&self) -> io::Result<Arc<Segment>> {
         let context = &self.context;
         let mut state = context.state.lock();
         loop {
-            // Who reads in one that was just freed would find something else in it.
+            // Skip segments that a reader still holds, because it would see the new data in place of its frames.
             let unreferenced = state
                 .spares
                 .iter()
@@ -129,18 +130,14 @@ impl SegmentPool {
         Segment::create_zeroed(context.spec(number), context.segment_sectors).map(Arc::new)
     }
 
-    /// One of its own for `content`, which is larger than a segment: it is written with it, so that
-    /// nothing is written twice.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Creates a file for a write that is larger than a segment. The file is filled with `content` directly, so that it
+    /// is not written twice.
     pub(super) fn create_oversized(&self, content: &[u8]) -> io::Result<Arc<Segment>> {
         let number = self.context.state.lock().allocate_file_number();
         Segment::create_with_content(self.context.spec(number), content).map(Arc::new)
     }
 
-    /// A purge freed these.
+    /// Adds the segments that a purge has freed, and marks the spares that are not needed for deletion.
     pub(super) fn recycle(&self, freed: impl IntoIterator<Item = Arc<Segment>>) {
         let context = &self.context;
         let mut state = context.state.lock();
@@ -157,11 +154,8 @@ impl SegmentPool {
         context.changed.notify_all();
     }
 
-    /// Removes all but one, for a disk that is short of room.
-    ///
-    /// # Errors
-    ///
-    /// What the disk said.
+    /// Reduces the pool to one spare, for a disk that is low on space. It deletes the files at once, except those that
+    /// are still being read.
     pub(super) fn reclaim(&self) -> io::Result<()> {
         let mut state = self.context.state.lock();
         let all_but_one = state.spares.len().saturating_sub(1);
@@ -175,8 +169,8 @@ impl SegmentPool {
         Ok(())
     }
 
-    /// `Err` once the disk failed under the thread. That it is full is no failure before a segment
-    /// is needed.
+    /// Returns an error if the thread has failed to create a spare. A full disk is not an error until a write needs the
+    /// segment.
     pub(super) fn check_health(&self) -> io::Result<()> {
         match &self.context.state.lock().error {
             None => Ok(()),
@@ -184,7 +178,7 @@ impl SegmentPool {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of spares.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.context.state.lock().spares.len()
@@ -196,7 +190,7 @@ impl Drop for SegmentPool {
         self.context.state.lock().is_closed = true;
         self.context.changed.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic there was reported by the panic itself.
+            // If the thread panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
     }
@@ -208,14 +202,14 @@ impl SegmentPoolState {
         self.next_file_number - 1
     }
 
-    /// `count` of the spares are more than are needed.
+    /// Marks `count` spares for deletion.
     fn move_to_surplus(&mut self, count: usize) {
         let kept = self.spares.len().saturating_sub(count);
         let surplus = self.spares.drain(kept..);
         self.surplus.extend(surplus);
     }
 
-    /// Of the surplus, what nobody reads any more.
+    /// Removes and returns the surplus segments that no reader holds.
     fn take_unreferenced_surplus(&mut self) -> Vec<Arc<Segment>> {
         let is_unused = |candidate: &mut Arc<Segment>| Arc::strong_count(candidate) == 1;
         self.surplus.extract_if(.., is_unused).collect()
@@ -231,13 +225,13 @@ impl PoolContext {
         }
     }
 
-    /// A file system that does not say has some.
+    /// Whether a spare may be created. If the free space cannot be determined, it is assumed to suffice.
     fn has_free_space(&self) -> bool {
         let required = u64::from(self.segment_sectors) * SECTOR_BYTES as u64 * FREE_SEGMENTS_MIN;
         (self.free_bytes)().map_or(true, |free| free >= required)
     }
 
-    /// What the thread does until it is closed.
+    /// The background thread's loop, which runs until the pool is dropped.
     fn run(&self) {
         let mut state = self.state.lock();
         while !state.is_closed {
@@ -248,7 +242,7 @@ impl PoolContext {
                 drop(state);
                 for segment in unused {
                     if let Err(error) = fs::remove_file(&segment.path) {
-                        // The next start takes it for a spare.
+                        // The next start finds the file and treats it as a spare.
                         tracing::warn!(%error, name = segment.name(), "cannot remove a log file");
                     }
                 }
@@ -293,8 +287,8 @@ mod tests {
 
     use super::*;
 
-    /// The thread looked for room every second by taking all there was: for a moment nobody else on
-    /// that disk could write, and a state that can't be written stops the node.
+    /// Trying to create a spare on a nearly full disk would briefly use up all space. A write of the state could then
+    /// fail and stop the node.
     #[test]
     fn a_spare_does_not_use_up_the_last_free_space() {
         let dir = tempfile::tempdir().unwrap();
@@ -324,7 +318,7 @@ mod tests {
         wait("it looks again", &|| probes.load(Ordering::SeqCst) >= 2);
         assert_eq!(files(), 0);
         pool.check_health().unwrap();
-        // Who needs one to write takes what there is.
+        // A write that needs a segment creates one regardless of the free space.
         drop(pool.take().unwrap());
         assert_eq!(files(), 1);
         free.store(2 * 8 * SECTOR_BYTES as u64, Ordering::SeqCst);

@@ -1,3 +1,5 @@
+//! Reads records from a segment sequentially, verifying each sector.
+
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -9,21 +11,20 @@ use super::sector::{self, PAYLOAD_BYTES, SECTOR_BYTES, SectorHeader};
 use super::segment::Segment;
 use crate::codec;
 
-/// Sectors read from the file at a time.
 const READ_AHEAD_SECTORS: usize = 128;
 
-/// Where a line begins.
+/// The location of a record in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordOffset {
-    /// The group that it is in.
+    /// The atomic write that contains the record.
     pub(super) write_number: u64,
-    /// Which sector of its file.
+    /// The sector in which the record starts, counted from the start of the file.
     pub(super) sector: u32,
-    /// Which byte of that sector's content.
+    /// The offset of the record in that sector's payload.
     pub(super) byte: u16,
 }
 
-/// A line that was read back.
+/// A [`LogRecord`] that was read from disk and owns its data.
 #[derive(Clone, Debug)]
 pub(super) enum OwnedRecord {
     Put { index: u64, frame: Bytes },
@@ -47,25 +48,27 @@ impl OwnedRecord {
     }
 }
 
-/// Reads the lines of one segment, group after group. Every sector must be the one that belongs
-/// there; no sector is looked at before its turn, so that whoever stops in time reads nothing that
-/// is being written.
+/// Reads the records of one segment, write by write. Each sector must be valid and must continue the previous one.
+///
+/// The reader buffers ahead, but verifies a sector only when it needs its content. It can therefore read the active
+/// segment while later sectors are being written.
 pub(super) struct SegmentReader<'a> {
     segment: &'a Segment,
     file: File,
-    /// Sectors read ahead, which of the file the first of them is, and which one comes next.
+    /// The sectors that were read ahead. `buffer_start` is the position of the first of them in the file.
     buffer: Vec<u8>,
     buffer_start: u32,
     next_sector: u32,
     header: SectorHeader,
-    /// The present sector, and which byte of its content comes next.
+    /// A copy of the sector that is being decoded. `current_sector` is its position in the file.
     current: [u8; SECTOR_BYTES],
     current_sector: u32,
+    /// The offset of the next unread byte in the current sector's payload.
     payload_position: usize,
 }
 
 impl<'a> SegmentReader<'a> {
-    /// From `place` in `segment` on: a place where a line begins.
+    /// Returns a reader whose next record is the one at `offset`.
     pub(super) fn at_record(segment: &'a Segment, offset: RecordOffset) -> io::Result<Self> {
         let mut reader = Self::new(segment, offset.sector)?;
         let header = reader.advance()?;
@@ -76,8 +79,8 @@ impl<'a> SegmentReader<'a> {
         Ok(reader)
     }
 
-    /// At the beginning of group `group`, which begins at `sector`. Returns the oldest group that
-    /// counts beside it, too.
+    /// Returns a reader at the start of write `write_number`, which begins at `sector`. Also returns the oldest live
+    /// write that this write names.
     pub(super) fn at_write(
         segment: &'a Segment,
         sector: u32,
@@ -108,7 +111,8 @@ impl<'a> SegmentReader<'a> {
         })
     }
 
-    /// Goes to the group behind the present one, all of whose lines were read.
+    /// Moves to the next write, and returns the oldest live write that it names. All records of the current write must
+    /// have been read.
     pub(super) fn next_write(&mut self) -> io::Result<u64> {
         let previous = self.header;
         let header = self.advance()?;
@@ -123,7 +127,7 @@ impl<'a> SegmentReader<'a> {
         self.read_u64()
     }
 
-    /// The next line of the present group and where it begins; `None` behind the last.
+    /// Returns the next record of the current write with its location, or `None` after the last one.
     pub(super) fn next_record(&mut self) -> io::Result<Option<(RecordOffset, OwnedRecord)>> {
         if self.payload_position == PAYLOAD_BYTES {
             if self.header.is_last() {
@@ -170,7 +174,7 @@ impl<'a> SegmentReader<'a> {
         Ok(Some((offset, record)))
     }
 
-    /// The sector behind the last line that was read.
+    /// Returns the position of the sector after the current one.
     pub(super) fn end_sector(&self) -> u32 {
         self.current_sector + 1
     }
@@ -198,7 +202,8 @@ impl<'a> SegmentReader<'a> {
         if len > sectors_left * PAYLOAD_BYTES + (PAYLOAD_BYTES - self.payload_position) {
             return Err(self.damaged_sector());
         }
-        // Not zeroed before: of large memory an allocator lets the kernel do that, page by page.
+        // The buffer is not zeroed first, because for a large one the allocator would have the kernel do that page by
+        // page.
         let mut bytes = Vec::with_capacity(len);
         self.read_chunks(len, |part| bytes.extend_from_slice(part))?;
         Ok(bytes.into())
@@ -212,7 +217,7 @@ impl<'a> SegmentReader<'a> {
         })
     }
 
-    /// The next `len` bytes of the present group, sector by sector.
+    /// Passes the next `len` bytes of the current write's payload to `on_chunk`, one sector at a time.
     fn read_chunks(&mut self, mut len: usize, mut on_chunk: impl FnMut(&[u8])) -> io::Result<()> {
         while len > 0 {
             if self.payload_position == PAYLOAD_BYTES {
@@ -237,7 +242,8 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// Goes to the next sector whatever it is; `None` if it is behind the end or was never written.
+    /// Moves to the next sector and verifies its checksum, but not to which write it belongs. Returns `None` at the end
+    /// of the file or for a sector of zeros.
     fn advance(&mut self) -> io::Result<Option<SectorHeader>> {
         self.current_sector = self.next_sector;
         let Some(sector) = self.peek()? else {
@@ -253,7 +259,7 @@ impl<'a> SegmentReader<'a> {
         Ok(header)
     }
 
-    /// The next sector, from the file if it was not read yet; `None` behind the end.
+    /// Returns the next sector, refilling the buffer if necessary, or `None` at the end of the file.
     fn peek(&mut self) -> io::Result<Option<[u8; SECTOR_BYTES]>> {
         let buffered = |start: u32, buffered: &[u8]| {
             let sectors = buffered.as_chunks::<SECTOR_BYTES>().0;

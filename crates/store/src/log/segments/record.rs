@@ -1,19 +1,27 @@
+//! The encoding of the records in an atomic write. A record may span sectors, and its integers are little-endian.
+//!
+//! ```text
+//! put:       1 | index (8) | frame length (4) | frame
+//! remove:    2 | start (8) | end (8)
+//! set value: 3 | name length (1) | value length (4) | name | value
+//! ```
+
 use super::super::engine::LogOp;
 
-/// Behind the last line of a group there is nothing, or this.
+/// The tag that is read after the last record, because the rest of the last sector is filled with zeros.
 pub(super) const PADDING: u8 = 0;
 pub(super) const PUT: u8 = 1;
 pub(super) const REMOVE: u8 = 2;
 pub(super) const SET_VALUE: u8 = 3;
 
-/// Bytes before a frame: kind, index, length.
+/// The size of the tag, the index and the frame's length.
 pub(super) const PUT_HEADER_BYTES: usize = 1 + 8 + 4;
-/// Kind, both ends of the range.
+/// The size of the tag and both ends of the range.
 const REMOVE_BYTES: usize = 1 + 8 + 8;
-/// Kind, length of name and value.
+/// The size of the tag and the lengths of the name and the value.
 const SET_VALUE_HEADER_BYTES: usize = 1 + 1 + 4;
 
-/// A step as it lies in a group.
+/// A [`LogOp`] in the form in which it is stored, with borrowed data.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LogRecord<'a> {
     Put { index: u64, frame: &'a [u8] },
@@ -38,7 +46,6 @@ impl<'a> From<&'a LogOp<'_>> for LogRecord<'a> {
 }
 
 impl LogRecord<'_> {
-    /// Bytes that it takes in a group.
     pub(super) fn encoded_len(&self) -> usize {
         match self {
             Self::Put { frame, .. } => PUT_HEADER_BYTES + frame.len(),
@@ -47,7 +54,7 @@ impl LogRecord<'_> {
         }
     }
 
-    /// Whether its lengths fit the numbers that say so.
+    /// Whether the record's lengths fit in their fields of the encoding.
     pub(super) fn lengths_fit(&self) -> bool {
         match self {
             Self::Put { frame, .. } => u32::try_from(frame.len()).is_ok(),
@@ -58,7 +65,7 @@ impl LogRecord<'_> {
         }
     }
 
-    /// Hands its bytes to `put`, in order. It fits.
+    /// Passes the encoded record to `emit` in pieces. The caller must have checked [`Self::lengths_fit`].
     pub(super) fn encode(&self, mut emit: impl FnMut(&[u8])) {
         match self {
             Self::Put { index, frame } => {

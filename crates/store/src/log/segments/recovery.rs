@@ -1,3 +1,14 @@
+//! Finds the log in the segment files at startup, and distinguishes a torn write from damage.
+//!
+//! [`scan_segment`] verifies every sector of one file. It finds the consecutive complete writes at the file's start,
+//! and collects *fragments* of later writes from the rest. [`reconstruct_log`] then combines the scans. The newest
+//! complete write names the oldest live one, and all writes between the two must exist. Files without any of those
+//! writes are spares.
+//!
+//! Each write is synced before the next one starts. A crash can therefore leave fragments of only one write, the next,
+//! and only where that write would have been placed. Any other fragment of a later write is damage. See rules 1 to 4 of
+//! ADR 0007.
+
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -9,37 +20,36 @@ use super::sector::{SECTOR_BYTES, SectorHeader};
 use super::segment::Segment;
 use crate::codec;
 
-/// Sectors looked at with one read.
 const SECTORS_PER_READ: usize = 2048;
 const MIB: usize = 1024 * 1024;
 
-/// Sectors of one group outside of whole groups.
+/// Sectors of one write that were found outside the complete writes at the start of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct WriteFragment {
     write_number: u64,
-    /// Where its group would begin; before the file's beginning it can't.
+    /// The sector at which the write would have started, or `None` if that is before the start of the file.
     start_sector: Option<u32>,
 }
 
-/// What lies in one segment: whole groups from its beginning on, and whatever is behind them.
+/// The result of reading one segment file.
 pub(super) struct SegmentScan {
     pub(super) segment: Arc<Segment>,
-    /// First and last of the whole groups; the sectors where the last one begins and ends.
+    /// The complete writes at the start of the file, if there are any.
     pub(super) writes: Option<CompleteWrites>,
-    /// Behind the whole groups, as far as it belongs to later ones.
+    /// The fragments in the rest of the file whose write numbers are higher than those in `writes`.
     fragments: Vec<WriteFragment>,
 }
 
 impl SegmentScan {
-    /// Checks that a segment can have been created with its length, which a crash never changes. The length follows the
-    /// size of the volume, so it need not be the `configured` one.
+    /// Checks that the file has a length with which a segment can have been created, because a crash never changes it.
+    /// The segment size depends on the volume, so it need not be the `configured` one.
     pub(super) fn check_length(&self, configured: usize) -> io::Result<()> {
         let unit = match configured.is_multiple_of(MIB) {
             true => MIB as u64,
             false => SECTOR_BYTES as u64,
         };
         let bytes = self.segment.path.metadata()?.len();
-        // A group that exceeds a segment has a file of exactly its size.
+        // A write that is larger than a segment has a file of exactly its size.
         let is_one_large_write = self.writes.is_some_and(|writes| {
             writes.first == writes.last
                 && u64::from(writes.end_sector) * SECTOR_BYTES as u64 == bytes
@@ -54,31 +64,34 @@ impl SegmentScan {
     }
 }
 
-/// Whole groups, one behind the other without a hole.
+/// A sequence of complete writes with consecutive numbers, which starts at the first sector of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CompleteWrites {
+    /// The number of the first write.
     pub(super) first: u64,
+    /// The number of the last write.
     pub(super) last: u64,
     pub(super) last_start_sector: u32,
+    /// The sector after the last write.
     pub(super) end_sector: u32,
 }
 
-/// The log as it is found: which segments count, and which may be used again.
+/// The log as recovery found it: its live segments, and the files that can be reused.
 pub(super) struct LogLayout {
-    /// Oldest first.
+    /// The segments that contain live writes, oldest first.
     pub(super) live: Vec<(Arc<Segment>, CompleteWrites)>,
     pub(super) spares: Vec<Arc<Segment>>,
-    /// The last group; 0 if there is none.
+    /// The number of the last complete write, or 0 if there is none.
     pub(super) last_write: u64,
-    /// Whether a write was under way that was never acknowledged.
+    /// Whether part of the following write was found. That write was never acknowledged.
     pub(super) has_torn_write: bool,
 }
 
-/// Reads all of a segment.
+/// Reads and verifies every sector of a segment.
 ///
 /// # Errors
 ///
-/// `InvalidData` if a sector is neither what was written nor untouched; else what the disk said.
+/// `InvalidData` if a sector is neither valid nor all zeros.
 pub(super) fn scan_segment(segment: Segment) -> io::Result<SegmentScan> {
     let mut scanner = WriteScanner::default();
     let mut file = File::open(&segment.path)?;
@@ -105,12 +118,13 @@ pub(super) fn scan_segment(segment: Segment) -> io::Result<SegmentScan> {
     })
 }
 
-/// The groups of a segment as its sectors are seen one after the other.
+/// Finds the writes in a segment from its sector headers, which it receives in file order.
 #[derive(Default)]
 struct WriteScanner {
     writes: Option<CompleteWrites>,
-    /// The group that is being seen, if all of it was there so far, and where it begins.
+    /// The latest header and the first sector of the write that is being read, while none of its sectors is missing.
     current: Option<(SectorHeader, u32)>,
+    /// Set at the first sector that does not continue the complete writes.
     prefix_ended: bool,
     fragments: Vec<WriteFragment>,
 }
@@ -152,7 +166,7 @@ impl WriteScanner {
         }
     }
 
-    /// Behind this there are only pieces.
+    /// Ends the sequence of complete writes. An unfinished write, and all later sectors, can only be fragments.
     fn end_prefix(&mut self) {
         self.prefix_ended = true;
         if let Some((header, start_sector)) = self.current.take() {
@@ -177,14 +191,11 @@ impl WriteScanner {
     }
 }
 
-/// Puts together what was found in all segments. Groups are numbered without a hole, so that
-/// between the oldest that counts and the last whole one none may be missing; behind that, only of
-/// the very next one there may be anything, in the place where it would have been written. Each
-/// group is synced before the next one is begun: more than that no crash leaves.
+/// Determines the live segments from the scans of all files, and whether the log ends with a torn write.
 ///
 /// # Errors
 ///
-/// `InvalidData` if it is damaged; else what the disk said.
+/// `InvalidData` if a live write is missing or duplicated, or there is a fragment that a crash cannot explain.
 pub(super) fn reconstruct_log(scans: Vec<SegmentScan>) -> io::Result<LogLayout> {
     let last = scans.iter().filter_map(|item| Some((item, item.writes?)));
     let Some((newest, writes)) = last.max_by_key(|(_, writes)| writes.last) else {
@@ -236,7 +247,8 @@ pub(super) fn reconstruct_log(scans: Vec<SegmentScan>) -> io::Result<LogLayout> 
     })
 }
 
-/// Whether there are pieces of the group behind the last whole one; nothing else may be.
+/// Returns whether there are fragments of the write that follows the last complete one. Fails if they are in the wrong
+/// position, or if there are fragments of a later write.
 fn check_fragments(
     scans: &[SegmentScan],
     newest: Option<(&Arc<Segment>, CompleteWrites)>,
@@ -251,8 +263,8 @@ fn check_fragments(
             _ if live.iter().any(|(live, _)| is_this_segment(live)) => None,
             _ => Some(0),
         };
-        // What is of no later group has its place elsewhere: it is left from an attempt that a
-        // crash ended, or from before the file was used again.
+        // Fragments with lower numbers are harmless. They are left from an earlier use of the file, or from a torn
+        // write that was later repeated elsewhere.
         for fragment in scan
             .fragments
             .iter()

@@ -1,33 +1,38 @@
-/// A disk writes this as a whole or not at all, in bytes.
+//! The 512-byte sector, which is the unit of checksums in the log.
+//!
+//! Every sector identifies its write and its position in it, so recovery can recognize missing, stale and misdirected
+//! sectors without any other metadata.
+
+/// The unit that a disk is assumed to write atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
-/// Bytes of the head of each: checksum, attempt, group, place in the group, size of the group.
+/// The size of the CRC-32C and the [`SectorHeader`] at the start of each sector.
 const HEADER_BYTES: usize = 24;
-/// Bytes of a group's content that one sector takes.
+/// The number of bytes of a write's payload that one sector holds.
 pub(super) const PAYLOAD_BYTES: usize = SECTOR_BYTES - HEADER_BYTES;
 
-/// What every checksum begins with, so that a sector of something else is none of ours.
+/// The initial value of each checksum, so that a sector of another program's file is not valid here.
 const CHECKSUM_SEED: u32 = 0x7472_6c67;
 
-/// What a sector says of itself.
+/// Identifies the atomic write to which a sector belongs, and the sector's position in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SectorHeader {
-    /// The group it belongs to. Groups are numbered without holes, for ever, from 1.
+    /// Writes are numbered from 1 without gaps, across segments and restarts.
     pub(super) write_number: u64,
-    /// Drawn at each opening: tells a group from one of the same number that a crash left
-    /// unfinished.
+    /// A random number that is chosen whenever the log is opened. A torn write's number is used again after the
+    /// restart, and this keeps the sectors of the two attempts from combining into one complete write.
     pub(super) attempt: u32,
-    /// Which sector of the group it is, from 0.
+    /// The position of this sector in the write, starting at 0.
     pub(super) index: u32,
-    /// How many sectors the group has.
+    /// The number of sectors in the write.
     pub(super) sector_count: u32,
 }
 
-/// The bytes of a sector are not those that were written there.
+/// A sector has a wrong checksum or an impossible header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DamagedSectorError;
 
 impl SectorHeader {
-    /// Writes the head of `sector`, whose content is there already.
+    /// Writes this header and the checksum to `sector`, whose payload must already be in place.
     pub(super) fn seal(self, sector: &mut [u8; SECTOR_BYTES]) {
         sector[4..8].copy_from_slice(&self.attempt.to_le_bytes());
         sector[8..16].copy_from_slice(&self.write_number.to_le_bytes());
@@ -37,7 +42,7 @@ impl SectorHeader {
         sector[..4].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// The head of `sector`; `None` if it was never written since its file was made.
+    /// Verifies `sector` and returns its header, or `None` if it is all zeros, as in a new segment.
     pub(super) fn read(sector: &[u8; SECTOR_BYTES]) -> Result<Option<Self>, DamagedSectorError> {
         if sector[..HEADER_BYTES] == [0; HEADER_BYTES] && sector.iter().all(|byte| *byte == 0) {
             return Ok(None);
@@ -54,7 +59,7 @@ impl SectorHeader {
         is_valid.then_some(Some(header)).ok_or(DamagedSectorError)
     }
 
-    /// Whether `next` lies right behind this one in the same group.
+    /// Whether `next` is the following sector of the same write and attempt.
     pub(super) fn is_followed_by(self, next: Self) -> bool {
         let expected = Self {
             index: self.index.wrapping_add(1),
@@ -68,17 +73,16 @@ impl SectorHeader {
     }
 }
 
-/// What of the group's content lies in `sector`.
 pub(super) fn payload(sector: &[u8; SECTOR_BYTES]) -> &[u8] {
     &sector[HEADER_BYTES..]
 }
 
-/// Where in a group's sectors the byte `at` of its content lies.
+/// Converts an offset in a write's payload to an offset in its sectors, which include the headers.
 pub(super) fn byte_offset(payload_offset: usize) -> usize {
     payload_offset / PAYLOAD_BYTES * SECTOR_BYTES + HEADER_BYTES + payload_offset % PAYLOAD_BYTES
 }
 
-/// How many sectors a content of so many bytes takes; one at least.
+/// Returns the number of sectors that a payload of `bytes` needs, which is at least one.
 pub(super) fn sectors_for(bytes: usize) -> usize {
     bytes.div_ceil(PAYLOAD_BYTES).max(1)
 }

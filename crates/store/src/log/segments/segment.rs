@@ -1,3 +1,5 @@
+//! Creates, lists and opens segment files.
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -6,45 +8,45 @@ use std::path::{Path, PathBuf};
 use super::sector::SECTOR_BYTES;
 use crate::data_dir::sync_dir;
 
-/// How the files are called: a number, then this.
+/// A segment's file name is a number with this extension.
 const EXTENSION: &str = "segment";
-/// One that is being made.
+/// The extension of a segment while it is being created.
 const TEMP_EXTENSION: &str = "new";
 
-/// Bytes of zeros written with one sync: a log that is synced meanwhile does not wait for all of
-/// them.
+/// A new segment is synced after each this many bytes of zeros, so that a concurrent sync of the log does not have to
+/// wait for the whole file.
 const ZERO_FILL_SYNC_BYTES: usize = 1024 * 1024;
-/// And with one write. The page cache keeps together what is written together, and where a file has
-/// to be written through it, it writes all of that again for one sector.
+/// The size of each write of zeros. The page cache may keep a large write in one folio. Without `O_DIRECT`, it would
+/// then write back the whole folio whenever one sector changes.
 const ZERO_FILL_WRITE_BYTES: usize = 4096;
 
-/// Where and how a file is made.
+/// The location of a segment file that is to be created.
 #[derive(Clone, Copy)]
 pub(super) struct SegmentSpec<'a> {
     pub(super) dir: &'a Path,
     pub(super) number: u64,
-    /// Whether it is on the disk before it counts.
+    /// Whether the file and its directory are synced before the segment is used.
     pub(super) sync: bool,
 }
 
-/// One file of the log. It has all its bytes from its first moment on, so that a sync of what is
-/// written into it changes nothing else on the disk.
+/// One file of the log. It is fully allocated when it is created, so that syncing a later write does not have to update
+/// file system metadata.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) sectors: u32,
 }
 
-/// The files of a log.
+/// The segment files in the log's directory.
 pub(super) struct SegmentFiles {
-    /// With their numbers.
+    /// The segments with their file numbers, in ascending order.
     pub(super) segments: Vec<(u64, Segment)>,
-    /// Those that were being made when a process ended.
+    /// The files whose creation a crash interrupted.
     pub(super) temp_files: Vec<PathBuf>,
 }
 
 impl Segment {
-    /// Makes one of `sectors` sectors, full of zeros.
+    /// Creates a segment of `sectors` sectors, filled with zeros.
     pub(super) fn create_zeroed(spec: SegmentSpec<'_>, sectors: u32) -> io::Result<Self> {
         Self::create(spec, sectors, |file| {
             let zeros = [0; ZERO_FILL_WRITE_BYTES];
@@ -62,13 +64,14 @@ impl Segment {
         })
     }
 
-    /// Makes one that holds `content` and nothing else: whole sectors.
+    /// Creates a segment that contains exactly `content`, which must consist of whole sectors.
     pub(super) fn create_with_content(spec: SegmentSpec<'_>, content: &[u8]) -> io::Result<Self> {
         let sectors = (content.len() / SECTOR_BYTES) as u32;
         Self::create(spec, sectors, |file| file.write_all_at(content, 0))
     }
 
-    /// It has its name only when it is on the disk as a whole.
+    /// Fills and syncs a temporary file and then renames it, so that a crash never leaves a partial segment under its
+    /// final name.
     fn create(
         SegmentSpec { dir, number, sync }: SegmentSpec<'_>,
         sectors: u32,
@@ -89,8 +92,8 @@ impl Segment {
         match try_create() {
             Ok(()) => Ok(Self { path, sectors }),
             Err(error) => {
-                // So that a full disk has its room back. What can't be removed, the next start
-                // removes, or takes for a spare.
+                // Free the space, because the disk may be full. If that fails, the next start removes the temporary
+                // file or recovers the complete one.
                 let _ = fs::remove_file(&temp_path);
                 let _ = fs::remove_file(&path);
                 Err(error)
@@ -98,7 +101,6 @@ impl Segment {
         }
     }
 
-    /// What lies in `dir`.
     pub(super) fn list(dir: &Path) -> io::Result<SegmentFiles> {
         let (mut segments, mut temp_files) = (Vec::new(), Vec::new());
         for entry in fs::read_dir(dir)? {
@@ -122,8 +124,8 @@ impl Segment {
         })
     }
 
-    /// To be written, past the page cache where that is possible. Memory and places of what is
-    /// written are aligned to sectors.
+    /// Opens the file with `O_DIRECT` if the file system supports that for single sectors, and otherwise without it.
+    /// The buffers and offsets of all writes must be aligned to sectors.
     pub(super) fn open_for_writing(&self) -> io::Result<File> {
         let open = |flags: rustix::fs::OFlags| {
             let flags = flags.bits() as i32;
@@ -144,7 +146,7 @@ impl Segment {
         open(rustix::fs::OFlags::empty())
     }
 
-    /// For a message: its name.
+    /// Returns the file name, for messages.
     pub(super) fn name(&self) -> String {
         self.path
             .file_name()
@@ -154,7 +156,7 @@ impl Segment {
     }
 }
 
-/// Memory that begins where a sector might.
+/// A buffer whose address is a multiple of the sector size, as `O_DIRECT` requires.
 #[derive(Default)]
 pub(super) struct AlignedBuffer {
     memory: Vec<u8>,
@@ -169,7 +171,6 @@ impl AlignedBuffer {
         }
     }
 
-    /// All of it.
     pub(super) fn as_mut_slice(&mut self) -> &mut [u8] {
         let start = self
             .memory

@@ -1,4 +1,7 @@
-//! What becomes of the log when the power goes at the worst moment, and when the disk lies.
+//! Tests of the segment format under crashes and disk faults.
+//!
+//! The tests copy the log's files into a [`DiskImage`], revert or damage sectors in it, and open the result as a new
+//! log.
 
 mod crashes;
 mod damage;
@@ -16,20 +19,20 @@ use super::engine::SegmentLog;
 use super::sector::{SECTOR_BYTES, SectorHeader};
 use crate::options::LogOptions;
 
-/// A folder with a log whose segments have eight sectors.
+/// A temporary log directory whose segments have eight sectors.
 struct LogDir {
     dir: tempfile::TempDir,
     options: LogOptions,
 }
 
-/// All that a log holds.
+/// The frames and named values of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct LogContents {
     frames: BTreeMap<u64, Vec<u8>>,
     named_values: BTreeMap<String, Vec<u8>>,
 }
 
-/// The files of a log.
+/// The contents of a log's files, by file name.
 type DiskImage = BTreeMap<PathBuf, Vec<u8>>;
 
 const NAMES: [&str; 2] = ["vote", "purged"];
@@ -47,7 +50,7 @@ impl LogDir {
         }
     }
 
-    /// Power is cut by other means here, and there are many stories.
+    /// Disables syncs for speed. The tests simulate power failures by editing disk images instead.
     fn without_syncs(mut self) -> Self {
         self.options.sync = false;
         self
@@ -65,7 +68,8 @@ impl LogDir {
         SegmentLog::open(self.path(), &self.options)
     }
 
-    /// The segments that a kill leaves. Alone, they are a log as earlier releases wrote it.
+    /// Returns the log's files as a killed process leaves them, but without `ACTIVE`, like the log of an earlier
+    /// release.
     fn segment_files(&self) -> DiskImage {
         let mut image = self.all_files();
         image.remove(Path::new(super::active::FILE_NAME));
@@ -73,7 +77,7 @@ impl LogDir {
     }
 
     fn all_files(&self) -> DiskImage {
-        // A spare may come or go meanwhile.
+        // The pool's thread may create or delete a file during the read, so retry on errors.
         for _ in 0..1000 {
             let files: io::Result<DiskImage> = fs::read_dir(self.path())
                 .unwrap()
@@ -97,7 +101,7 @@ impl LogDir {
         dir
     }
 
-    /// Opens it, says what it holds, and shuts it again.
+    /// Opens the log, reads its contents, and closes it again.
     fn contents(&self) -> LogContents {
         read_contents(&self.open())
     }
@@ -131,8 +135,7 @@ fn set_value(log: &SegmentLog, name: &'static str, value: &[u8]) {
     log.write(&[LogOp::SetValue { name, value }]).unwrap();
 }
 
-/// Where `after` differs from `before`: the sectors of what was written between. A file that is
-/// new was zero before.
+/// Returns the sectors in which `after` differs from `before`. A file that is new counts as all zeros in `before`.
 fn changed_sectors(before: &DiskImage, after: &DiskImage) -> Vec<(PathBuf, usize)> {
     let mut sectors = Vec::new();
     for (path, bytes) in after {
@@ -152,7 +155,7 @@ fn old_sector<'a>(before: &'a DiskImage, path: &Path, sector: usize) -> &'a [u8]
     content.unwrap_or(&[0; SECTOR_BYTES])
 }
 
-/// `after`, but the disk has not written `sectors`.
+/// Returns `after` with the old contents in `sectors`, as if the disk had not written those.
 fn revert_sectors(
     before: &DiskImage,
     after: &DiskImage,
@@ -167,7 +170,7 @@ fn revert_sectors(
     image
 }
 
-/// All sectors that were ever written, with what they say of themselves.
+/// Returns the file, position and header of every sector that is not all zeros.
 fn sector_headers(image: &DiskImage) -> Vec<(PathBuf, usize, SectorHeader)> {
     let mut result = Vec::new();
     for (path, bytes) in image {

@@ -1,3 +1,5 @@
+//! Injects a torn write into a closed log, for tests.
+
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -7,12 +9,12 @@ use super::recovery::{reconstruct_log, scan_segment};
 use super::sector::{SECTOR_BYTES, SectorHeader};
 use super::segment::{Segment, SegmentFiles};
 
-/// Leaves in the log in `dir` what a power cut leaves of a write of `written.len()` sectors: those
-/// that are true.
+/// Adds part of a write of `written.len()` sectors to the log in `dir`, as a power failure would. Only the sectors for
+/// which `written` is true are stored.
 ///
 /// # Errors
 ///
-/// It has no room for so many, it is damaged, or what the disk said.
+/// No segment has space for that many sectors, the log is damaged, or an I/O error occurred.
 pub(crate) fn inject_torn_write(dir: &Path, written: &[bool]) -> io::Result<()> {
     let SegmentFiles { segments, .. } = Segment::list(dir)?;
     let scans: io::Result<Vec<_>> = segments

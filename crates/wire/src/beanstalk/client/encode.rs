@@ -1,9 +1,11 @@
+//! Encodes beanstalkd requests.
+
 use bytes::BytesMut;
 use trellis_types::TubeName;
 
 use crate::beanstalk::{Request, decimal::put_decimal};
 
-/// Appends `request` as a client sends it: its line, and its body with the CRLF if it is a put.
+/// Appends the command line of `request` and, for a put, its body and the final CRLF.
 pub fn encode_request(request: &Request, out: &mut BytesMut) {
     match request {
         Request::Put {

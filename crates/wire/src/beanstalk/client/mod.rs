@@ -1,4 +1,5 @@
-//! The client's side: what `trellis import`, benchmarks and tests speak.
+//! The client side of the beanstalkd protocol. It is used by `trellis import`, forwarding between groups, benchmarks
+//! and tests.
 
 mod encode;
 mod reply_decoder;

@@ -1,3 +1,5 @@
+//! The incremental decoder for the replies of a beanstalkd server.
+
 use std::{error, fmt};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -5,24 +7,24 @@ use trellis_types::{JobId, TubeName};
 
 use crate::beanstalk::{Reply, lexer::Lexer};
 
-/// Bytes of a reply's line including its CRLF. The longest is `USING` with a 200-byte name; twice
-/// that leaves room for a server with a longer word.
+/// The maximum length of a reply line, including its CRLF. The longest known line is `USING` with a 200-byte name; the
+/// rest is a safety margin.
 const REPLY_LINE_BYTES_MAX: usize = 512;
 
-/// Turns the bytes of a server into replies. After a [`BadReply`] the stream makes no sense any
-/// more and the connection should be dropped.
+/// Decodes the bytes from a server into replies. After a [`ReplyError`] the position in the stream is unreliable, so
+/// the caller should close the connection.
 #[derive(Debug, Default)]
 pub struct ReplyDecoder {
     buffer: BytesMut,
-    /// A line that was read and whose body is still arriving.
+    /// The parsed line of a reply whose body is still incomplete.
     header: Option<ReplyHeader>,
 }
 
-/// A server said something that is no reply.
+/// The server sent bytes that are not a valid reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplyError {
-    /// The line, or as much of it as had arrived when it became too long; or the two bytes that
-    /// stand where a body's CRLF belongs.
+    /// The offending bytes: the invalid line, the start of an overlong line, or the two bytes in place of the CRLF
+    /// after a body.
     pub found: Bytes,
 }
 
@@ -57,26 +59,21 @@ enum ReplyLine {
 }
 
 impl ReplyDecoder {
-    /// For a new connection.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Appends what the server sent.
+    /// Appends bytes received from the server.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Where to read a socket straight into. Only append to it.
+    /// The input buffer, so that a socket can be read directly into it. The caller must only append.
     pub fn buffer_mut(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// Takes the next whole reply; `None` asks for more bytes.
-    ///
-    /// # Errors
-    ///
-    /// [`BadReply`] if what has arrived cannot be the beginning of a reply.
+    /// Decodes the next reply. Returns `None` if more bytes are needed.
     pub fn step(&mut self) -> Option<Result<Reply, ReplyError>> {
         let header = match self.header {
             Some(header) => header,
@@ -132,7 +129,7 @@ impl ReplyDecoder {
     }
 }
 
-/// Reads one line, without its CRLF.
+/// Parses a reply line without its CRLF. Returns `None` if it is invalid.
 fn parse(line: &[u8]) -> Option<ReplyLine> {
     let (status, args) = match memchr::memchr(b' ', line) {
         Some(space) => (&line[..space], Some(&line[space..])),

@@ -1,5 +1,7 @@
-/// The `key: value` lines of `stats`, `stats-tube` and `stats-job`. Values may stand in double quotes, as 1.13 has them,
-/// or not, as 1.12.
+//! Parses the YAML documents in a server's `OK` replies.
+
+/// Returns the keys and values in the reply to `stats`, `stats-tube` or `stats-job`. Double quotes around a value are
+/// removed: beanstalkd 1.13 writes them, and 1.12 does not.
 pub fn parse_stats(yaml: &[u8]) -> impl Iterator<Item = (&str, &str)> {
     lines(yaml).filter_map(|line| {
         let (key, value) = line.split_once(": ")?;
@@ -10,12 +12,12 @@ pub fn parse_stats(yaml: &[u8]) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// The `- name` lines of `list-tubes` and `list-tubes-watched`.
+/// Returns the tube names in the reply to `list-tubes` or `list-tubes-watched`.
 pub fn parse_tube_list(yaml: &[u8]) -> impl Iterator<Item = &str> {
     lines(yaml).filter_map(|line| line.strip_prefix("- "))
 }
 
-/// A line that is no text says nothing.
+/// Splits `yaml` into lines, and skips those that are not valid UTF-8.
 fn lines(yaml: &[u8]) -> impl Iterator<Item = &str> {
     let lines = yaml.split(|byte| *byte == b'\n');
     lines.filter_map(|line| std::str::from_utf8(line).ok())

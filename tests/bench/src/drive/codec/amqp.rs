@@ -1,3 +1,15 @@
+//! The codec for RabbitMQ, which speaks AMQP 0-9-1.
+//!
+//! | Request | Equivalent |
+//! | --- | --- |
+//! | `use`, or a worker's first `watch` | The handshake: open the connection and a channel, enable confirms, and declare a quorum queue |
+//! | `ignore` | Start a consumer whose prefetch count is the connection's depth |
+//! | `put` | Publish a persistent message and wait for its confirm |
+//! | `reserve` | Wait for a delivery to the consumer |
+//! | `delete` | Acknowledge the delivery |
+//!
+//! AMQP does not confirm acknowledgements, so a delete gets its reply without waiting for the broker.
+
 use std::collections::{BTreeSet, VecDeque};
 
 use anyhow::{Context, bail, ensure};
@@ -8,22 +20,20 @@ use trellis_wire::beanstalk::{Reply, Request};
 use super::reorder_buffer::ReorderBuffer;
 use super::{Codec, CodecOptions};
 
-/// AMQP 0-9-1 as RabbitMQ speaks it, on one channel: a put is a persistent message that the broker confirms, a reserve a
-/// delivery to a consumer with as much prefetch as the connection has depth, a delete its acknowledgement. The protocol
-/// does not confirm acknowledgements, so a delete is answered when it is sent.
+/// An AMQP connection with one channel.
 #[derive(Debug)]
 pub(super) struct Amqp {
     options: CodecOptions,
     tube: Option<TubeName>,
     input: BytesMut,
     replies: ReorderBuffer<RequestKind>,
-    /// Delivery tags of this connection's messages up to here are confirmed.
+    /// The broker has confirmed all messages that this connection published, up to this delivery tag.
     confirmed_up_to: u64,
-    /// Confirmed on their own above that.
+    /// The delivery tags above `confirmed_up_to` that were confirmed individually.
     confirmed_out_of_order: BTreeSet<u64>,
-    /// What was delivered and not asked for yet.
+    /// Messages that were delivered before a reserve requested them.
     prefetched: VecDeque<(JobId, Bytes)>,
-    /// A message whose body has not come whole.
+    /// The delivery whose header or body frames are still arriving.
     partial: Option<PartialDelivery>,
 }
 
@@ -36,16 +46,17 @@ struct PartialDelivery {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestKind {
-    /// The connection, the channel and the queue.
+    /// Opens the connection and the channel, and declares the queue.
     Handshake,
     Put,
     Reserve,
-    /// A consumer.
+    /// Sets the prefetch count and starts the consumer.
     Consume,
+    /// The reply is known without a response from the broker.
     Immediate,
 }
 
-/// Class and method, as one number.
+/// Combines a class ID and a method ID, as they appear at the start of a method frame's payload.
 const fn method(class: u16, method: u16) -> u32 {
     ((class as u32) << 16) | method as u32
 }
@@ -73,15 +84,14 @@ const BASIC_REJECT: u32 = method(60, 90);
 const CONFIRM_SELECT: u32 = method(85, 10);
 const CONFIRM_SELECT_OK: u32 = method(85, 11);
 
-/// Kinds of frames, and what ends each.
 const METHOD_FRAME: u8 = 1;
 const HEADER_FRAME: u8 = 2;
 const BODY_FRAME: u8 = 3;
 const HEARTBEAT_FRAME: u8 = 8;
 const FRAME_END: u8 = 0xce;
-/// Type, channel, length, and the end.
+/// The bytes of a frame around its payload: type, channel, length and the end marker.
 const FRAME_OVERHEAD_BYTES: usize = 8;
-/// The broker's default bound of a frame.
+/// RabbitMQ's default maximum frame size.
 const FRAME_BYTES_MAX: usize = 131_072;
 const CHANNEL: u16 = 1;
 
@@ -107,7 +117,7 @@ impl Amqp {
         ensure!(payload.len() >= 4, "a method without a number");
         match payload.get_u32() {
             CONNECTION_START => write_method(0, CONNECTION_START_OK, out, |out| {
-                out.put_u32(0); // no properties of the client
+                out.put_u32(0); // An empty table of client properties.
                 put_short_string("PLAIN", out);
                 put_long_string(b"\0guest\0guest", out);
                 put_short_string("en_US", out);
@@ -116,7 +126,7 @@ impl Amqp {
                 write_method(0, CONNECTION_TUNE_OK, out, |out| {
                     out.put_u16(8);
                     out.put_u32(FRAME_BYTES_MAX as u32);
-                    out.put_u16(0); // no heartbeats: a run is short
+                    out.put_u16(0); // Disable heartbeats, because a run is short.
                 });
                 write_method(0, CONNECTION_OPEN, out, |out| {
                     put_short_string("/", out);
@@ -133,7 +143,7 @@ impl Amqp {
                 write_method(CHANNEL, QUEUE_DECLARE, out, |out| {
                     out.put_u16(0);
                     put_short_string(&queue, out);
-                    out.put_u8(0b0000_0010); // durable
+                    out.put_u8(0b0000_0010); // Set the `durable` flag.
                     let mut arguments = BytesMut::new();
                     put_short_string("x-queue-type", &mut arguments);
                     arguments.put_u8(b'S');
@@ -185,7 +195,8 @@ impl Amqp {
         Ok(())
     }
 
-    /// Messages are confirmed one by one or all up to a tag, in any order; puts are answered in theirs.
+    /// Handles a publisher confirm, which covers one tag or, with `multiple`, all tags up to it. Confirms may arrive in
+    /// any order, but puts get their replies in publishing order.
     fn on_confirm(&mut self, tag: u64, multiple: bool) {
         if multiple {
             while self.confirmed_up_to < tag {
@@ -200,7 +211,7 @@ impl Amqp {
         {
             self.confirm_next();
         }
-        // What came alone and then once more in a crowd.
+        // Drop the tags that were confirmed individually and are now also covered by a cumulative confirm.
         while self
             .confirmed_out_of_order
             .first()
@@ -220,10 +231,11 @@ impl Amqp {
     fn on_message(&mut self, tag: u64, body: Bytes, out: &mut BytesMut) {
         let job = JobId(tag);
         if self.replies.is_empty() {
-            // Prefetched by one who has nothing left to do: others wait for it.
+            // This client has no request pending, so it will not reserve the prefetched message. Requeue it for the
+            // clients that are still waiting.
             write_method(CHANNEL, BASIC_REJECT, out, |out| {
                 out.put_u64(tag);
-                out.put_u8(1); // back into the queue
+                out.put_u8(1); // Set the `requeue` flag.
             });
             return;
         }
@@ -239,7 +251,7 @@ impl Amqp {
         }
     }
 
-    /// Takes one frame. False if none is whole.
+    /// Consumes and handles one frame. Returns false if no complete frame is buffered.
     fn read_frame(&mut self, out: &mut BytesMut) -> anyhow::Result<bool> {
         let Some(header) = self.input.first_chunk::<7>() else {
             return Ok(false);
@@ -292,7 +304,7 @@ impl Codec for Amqp {
                 out.extend_from_slice(b"AMQP\0\0\x09\x01");
                 self.replies.push_pending(RequestKind::Handshake);
             }
-            // A worker says nothing else before.
+            // A worker's connection sends no `use`, so its `watch` performs the handshake.
             Request::Watch(tube) if self.tube.is_none() => {
                 self.encode(&Request::Use(tube.clone()), out);
             }
@@ -321,8 +333,8 @@ impl Codec for Amqp {
                     out.put_u16(60);
                     out.put_u16(0);
                     out.put_u64(body.len() as u64);
-                    out.put_u16(0x1000); // one property follows: the delivery mode
-                    out.put_u8(2); // persistent
+                    out.put_u16(0x1000); // Only the delivery mode property follows.
+                    out.put_u8(2); // Delivery mode 2 is persistent.
                 });
                 for part in body.chunks(FRAME_BYTES_MAX - FRAME_OVERHEAD_BYTES) {
                     write_frame(BODY_FRAME, CHANNEL, out, |out| out.extend_from_slice(part));
@@ -385,7 +397,7 @@ fn write_method(channel: u16, method: u32, out: &mut BytesMut, write: impl FnOnc
     });
 }
 
-/// A string of at most 255 bytes; queues are named after tubes, which are shorter.
+/// Writes an AMQP short string. `text` must have at most 255 bytes, which is true of any tube name.
 fn put_short_string(text: &str, out: &mut BytesMut) {
     out.put_u8(text.len() as u8);
     out.extend_from_slice(text.as_bytes());

@@ -1,4 +1,4 @@
-//! Batches for a protocol that has one reply per message.
+//! Adds batching to a codec whose protocol has one reply per message.
 
 use bytes::BytesMut;
 use trellis_types::JobId;
@@ -6,14 +6,16 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::Codec;
 
-/// Pipelines a put or delete for each message of a batch, and replies once all are confirmed. The inner dialect must
-/// turn one reserve into a whole batch. Only one request may be in flight.
+/// Pipelines a put or delete for each message of a batch, and returns one reply when all have completed.
+///
+/// The inner codec must turn one reserve into a whole batch of replies. Only one request may be in flight.
 #[derive(Debug)]
 pub(super) struct Batched<D> {
     inner: D,
     size: usize,
-    /// The replies that the current request still needs.
+    /// The number of inner replies that the current request still needs.
     replies_missing: usize,
+    /// The jobs that the next delete removes.
     reserved: Vec<JobId>,
 }
 

@@ -1,10 +1,11 @@
+//! The codec for the beanstalkd protocol, which needs no translation.
+
 use bytes::BytesMut;
 use trellis_wire::beanstalk::client::{ReplyDecoder, encode_request};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::Codec;
 
-/// beanstalkd's own words.
 #[derive(Debug)]
 pub(super) struct Beanstalk {
     decoder: ReplyDecoder,

@@ -1,4 +1,5 @@
-//! Trellis's HTTP API. A put sends messages, a reserve pulls as many, and a delete settles them.
+//! The codec for Trellis's HTTP API. A put sends a batch of messages, a reserve pulls as many, and a delete
+//! acknowledges them.
 
 use std::collections::BTreeMap;
 
@@ -10,26 +11,26 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{Codec, CodecOptions};
 
-/// An empty pull is repeated.
+/// The long-polling time of a pull or an SQS receive. If no message arrives in this time, the request is repeated.
 pub(super) const WAIT_SECONDS: u32 = 20;
 const HEADERS_MAX: usize = 16;
 
-/// A connection with one request in flight.
+/// An HTTP connection with at most one request in flight.
 #[derive(Debug)]
 pub(super) struct Http {
     options: CodecOptions,
     queue: String,
     input: BytesMut,
     pending: Option<Pending>,
-    /// The JSON of a send, which is the same each time.
+    /// The cached JSON body of a send, which is the same for every put.
     send_body: Option<String>,
-    /// The leases that the next delete settles.
+    /// The IDs of the message leases that the next delete acknowledges.
     leases: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Pending {
-    /// A request that has no equivalent in the API.
+    /// A beanstalkd request, such as `watch`, that has no equivalent in the API. Nothing is sent.
     NoOp,
     Create,
     Send,
@@ -37,7 +38,7 @@ enum Pending {
     Settle,
 }
 
-/// The response to a send, a pull or a settlement.
+/// The fields that the benchmark reads from the response to a send, a pull or a settlement.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Response {
@@ -79,7 +80,7 @@ impl Http {
         out.extend_from_slice(body.as_bytes());
     }
 
-    /// Pulls the messages that the batch still lacks.
+    /// Pulls as many messages as are needed to complete the batch.
     fn pull(&mut self, out: &mut BytesMut) {
         let max = self.options.batch - self.leases.len();
         let body = format!(r#"{{"max":{max},"timeout_s":600,"wait_s":{WAIT_SECONDS}}}"#);
@@ -88,7 +89,7 @@ impl Http {
     }
 }
 
-/// Removes the next complete response from `input`, and returns its body.
+/// Removes the next complete response from `input` and returns its body. A status other than 2xx is an error.
 pub(super) fn take_response(input: &mut BytesMut) -> anyhow::Result<Option<BytesMut>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
@@ -113,7 +114,7 @@ pub(super) fn take_response(input: &mut BytesMut) -> anyhow::Result<Option<Bytes
     Ok(Some(body))
 }
 
-/// One lowercase letter for each byte, because a message must be text.
+/// Maps each byte to a lowercase letter, so that the body can be sent as a JSON string.
 pub(super) fn to_letters(bytes: &[u8]) -> String {
     bytes
         .iter()
@@ -121,7 +122,8 @@ pub(super) fn to_letters(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// The JSON that sends `count` messages. Each body is a string that, with its quotes, is as long as `body`.
+/// Returns the JSON body of a request that sends `count` messages. Each message is a JSON string that, with its quotes,
+/// is as long as `body`.
 pub(crate) fn send_body(body: &[u8], count: usize) -> String {
     let text = to_letters(body.get(2..).unwrap_or_default());
     let message = format!(r#"{{"body":"{text}"}}"#);
@@ -168,7 +170,7 @@ impl Codec for Http {
             Pending::NoOp => Response::default(),
             _ => match take_response(&mut self.input)? {
                 None => return Ok(None),
-                // The settings of a queue have fields of the same names.
+                // This response describes the queue and has a different schema, so it is not parsed.
                 Some(_) if matches!(pending, Pending::Create) => Response::default(),
                 Some(body) => serde_json::from_slice(&body)?,
             },

@@ -1,7 +1,7 @@
-//! How other servers are asked for the same: each dialect says beanstalkd's requests in its server's own words, and the
-//! server's answers in beanstalkd's. So one driver, with one way of timing, loads them all.
+//! Codecs, which let one driver load servers with different protocols and time them in the same way.
 //!
-//! None of them knows a socket.
+//! The driver deals only in beanstalkd requests and replies. A [`Codec`] translates each request into its server's
+//! protocol, and the server's responses back into beanstalkd replies. Codecs do no I/O.
 
 mod amqp;
 mod batched;
@@ -30,7 +30,7 @@ use self::sqs::Sqs;
 /// The most messages that one SQS request can carry.
 pub(crate) const SQS_BATCH_MAX: usize = 10;
 
-/// What a server speaks.
+/// The protocol that a server speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Protocol {
@@ -41,39 +41,42 @@ pub(crate) enum Protocol {
     Http,
     /// The JSON protocol of Amazon SQS, without signatures: put is a send, and reserve a receive.
     Sqs,
-    /// RESP: put is LPUSH, reserve BRPOPLPUSH to a list of the connection's own, delete LREM from that.
+    /// Redis: put is LPUSH, reserve is BRPOPLPUSH to the connection's own list, and delete is LREM from that list.
     Redis,
-    /// NATS JetStream: a work-queue stream of three replicas, pulled one by one, each acknowledgement confirmed.
+    /// NATS JetStream: a work-queue stream with three replicas, a pull consumer, and confirmed acknowledgements.
     Nats,
     /// AMQP 0-9-1: a quorum queue, publisher confirms, and acknowledgements, which the protocol does not confirm.
     Amqp,
-    /// etcd's gRPC: put is a new key, reserve nothing, delete deletes the key.
+    /// etcd's gRPC API: put writes a new key, and delete removes it. There is no reserve.
     Etcd,
 }
 
-/// One connection's conversation.
+/// The protocol state of one connection.
 pub(super) trait Codec: Debug + Send {
-    /// Appends to `out` what asks for `request`.
+    /// Appends the server's equivalent of `request` to `out`.
     fn encode(&mut self, request: &Request, out: &mut BytesMut);
 
-    /// Takes bytes that the server sent.
+    /// Buffers bytes that were received from the server.
     fn feed(&mut self, bytes: &[u8]);
 
-    /// The next answer; answers come in the order of the requests. What the protocol wants said in between is appended
-    /// to `out`. An error ends the connection.
+    /// Returns the next reply, in request order, or `None` if it has not arrived completely.
+    ///
+    /// The codec may append further output to `out`, such as the next step of a handshake. An error ends the
+    /// connection.
     fn decode(&mut self, out: &mut BytesMut) -> anyhow::Result<Option<Reply>>;
 }
 
-/// What a dialect may need to know of its connection.
+/// The settings of one connection's codec.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CodecOptions {
-    /// Different for each connection of the run.
+    /// Unique among the connections of a run.
     pub(super) connection_id: usize,
-    /// The first that uses its tube: it makes what the server wants to have made before.
+    /// Whether this connection must create the server-side objects for its tube. Only NATS uses this, for the stream
+    /// and its consumer.
     pub(super) creates_tube: bool,
-    /// Operations that it has under way at once.
+    /// The most operations that the connection has in flight.
     pub(super) depth: usize,
-    /// Messages per operation.
+    /// The number of messages in one operation.
     pub(super) batch: usize,
 }
 
@@ -88,7 +91,7 @@ impl Default for CodecOptions {
     }
 }
 
-/// A conversation in `tongue`; `None` if that one is not spoken over a plain socket.
+/// Creates a codec for `protocol`. Returns `None` for etcd, which has its own driver.
 pub(super) fn new_codec(protocol: Protocol, options: CodecOptions) -> Option<Box<dyn Codec>> {
     Some(match protocol {
         Protocol::Beanstalk => Box::new(Beanstalk::new()),

@@ -1,3 +1,9 @@
+//! The codec for NATS JetStream, over the NATS text protocol.
+//!
+//! A tube is a work-queue stream with three replicas and one durable pull consumer. A put publishes a message and waits
+//! for JetStream's acknowledgement. A reserve pulls one message, or one batch. A delete acknowledges a message and
+//! waits for the server to confirm that.
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
@@ -8,8 +14,6 @@ use trellis_wire::beanstalk::{Reply, Request};
 use super::reorder_buffer::ReorderBuffer;
 use super::{Codec, CodecOptions};
 
-/// NATS' text protocol, and JetStream's requests on it. A tube is a work-queue stream of three replicas with one durable
-/// pull consumer; a reserve pulls one message, a delete acknowledges it and waits for the server's word that it heard.
 #[derive(Debug)]
 pub(super) struct Nats {
     options: CodecOptions,
@@ -17,31 +21,33 @@ pub(super) struct Nats {
     connect_sent: bool,
     input: BytesMut,
     replies: ReorderBuffer<ReplyKey>,
-    /// The last request's number; it stands in the subject to which its answer goes.
+    /// The number of the latest request. A request's reply subject ends in its number.
     last_request: u64,
     last_job: u64,
-    /// Where a job that was taken is acknowledged.
+    /// The subject on which each reserved job must be acknowledged.
     ack_subjects: BTreeMap<JobId, Bytes>,
 }
 
-/// What an answer is recognised by.
+/// Identifies the request that a server message replies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReplyKey {
     Ping,
-    /// A request whose answer comes to an inbox of its own.
+    /// A request whose reply arrives on an inbox subject with this number.
     Numbered(u64, RequestKind),
-    /// A message comes under its stream's subject, so a pull is not told from another.
+    /// A pulled message arrives with the subject on which it was published, so pulls cannot be told apart and complete
+    /// in order.
     Pull,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestKind {
+    /// Creates the stream or the consumer.
     Create,
     Put,
     Ack,
 }
 
-/// A pull waits so long, in nanoseconds: longer than the driver's patience.
+/// The expiry of a pull, and the consumer's `ack_wait`. It is much longer than the driver's default timeout.
 const PULL_EXPIRES_NS: u64 = 600_000_000_000;
 
 impl Nats {
@@ -83,7 +89,10 @@ impl Nats {
         format!("_INBOX.bench{}.", self.options.connection_id)
     }
 
-    /// Where the next whole operation ends: the end of its line, its payload's length, and its words.
+    /// Parses the next protocol operation without consuming it, or returns `None` if it is incomplete.
+    ///
+    /// Returns the length of its first line without CRLF, the length of its payload with CRLF, and the fields of the
+    /// line.
     fn peek_operation(&self) -> anyhow::Result<Option<(usize, usize, Vec<String>)>> {
         let Some(line_length) = self.input.windows(2).position(|pair| pair == b"\r\n") else {
             return Ok(None);
@@ -127,7 +136,7 @@ impl Nats {
             }
             bail!("an answer to request {number}, which waits for none");
         }
-        // MSG subject sid ack-subject length
+        // A pulled message has the form `MSG subject sid ack-subject length`.
         let (Some(ack_subject), 5) = (fields.get(3), fields.len()) else {
             bail!("a message that can't be acknowledged: {fields:?}");
         };

@@ -1,3 +1,9 @@
+//! The codec for Redis, which speaks RESP.
+//!
+//! It follows the *reliable queue* pattern of the Redis documentation. A put is an `LPUSH` to the tube's list. A
+//! reserve is a `BRPOPLPUSH` from there to the connection's own processing list, and a delete is an `LREM` from that
+//! list.
+
 use std::collections::{BTreeMap, VecDeque};
 
 use anyhow::{Context, bail};
@@ -7,30 +13,29 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{Codec, CodecOptions};
 
-/// RESP, with the reliable queue of Redis' own documentation: a list, and for each worker a list of what it works on.
 #[derive(Debug)]
 pub(super) struct Redis {
-    /// The connection's own list.
+    /// The name of the list that contains this connection's reserved jobs.
     processing_list: String,
     tube: Option<TubeName>,
     input: BytesMut,
     pending: VecDeque<RequestKind>,
-    /// Jobs have no number there; these are given out here.
+    /// The latest job ID given to a reserved element. List elements have no IDs, so the codec assigns them.
     last_job: u64,
-    /// What was taken and not deleted: LREM wants the whole of it.
+    /// The bodies of the reserved jobs, because `LREM` identifies an element by its value.
     reserved: BTreeMap<JobId, Bytes>,
 }
 
 #[derive(Debug)]
 enum RequestKind {
-    /// A PING that stands for something Redis need not be told.
+    /// A `PING` that stands in for a request without an equivalent in Redis, with the reply to return for it.
     Ping(Reply),
     Put,
     Reserve,
     Delete,
 }
 
-/// A value of RESP, as far as these commands answer with one.
+/// The kinds of RESP values with which Redis replies to these commands.
 #[derive(Debug, PartialEq)]
 enum Value {
     SimpleString(String),
@@ -51,7 +56,7 @@ impl Redis {
         }
     }
 
-    /// The next whole value. An error that Redis reports is one here.
+    /// Consumes the next value, or returns `None` if it is incomplete. A RESP error is returned as an error.
     fn take_value(&mut self) -> anyhow::Result<Option<Value>> {
         let Some(line_length) = self.input.windows(2).position(|pair| pair == b"\r\n") else {
             return Ok(None);
@@ -184,7 +189,7 @@ mod tests {
         );
         redis.encode(&Request::Reserve, &mut out);
         let mut replies = Vec::new();
-        // However the bytes are cut.
+        // Feed one byte at a time, because decoding must not depend on how the input is split.
         for byte in b":1\r\n$4\r\na\r\nb\r\n" {
             redis.feed(&[*byte]);
             replies.extend(redis.decode(&mut out).expect("valid input"));

@@ -1,8 +1,10 @@
+//! Restores request order for protocols whose replies can arrive out of order.
+
 use std::collections::VecDeque;
 
 use trellis_wire::beanstalk::Reply;
 
-/// Answers that a server gives in an order of its own, put back into that of the requests.
+/// The pending requests in the order in which they were sent, each with a key and, once it has arrived, its reply.
 #[derive(Debug)]
 pub(super) struct ReorderBuffer<K> {
     requests: VecDeque<(K, Option<Reply>)>,
@@ -15,17 +17,18 @@ impl<K: Copy> ReorderBuffer<K> {
         }
     }
 
-    /// A request was made; its answer will be known by `key`.
+    /// Adds a request whose reply will be matched to it by `key`.
     pub(super) fn push_pending(&mut self, key: K) {
         self.requests.push_back((key, None));
     }
 
-    /// A request was made whose answer is known already.
+    /// Adds a request whose reply is already known.
     pub(super) fn push_completed(&mut self, key: K, reply: Reply) {
         self.requests.push_back((key, Some(reply)));
     }
 
-    /// Gives the oldest request without an answer that `is_it` this one. False if there is none.
+    /// Assigns `reply` to the oldest request that has no reply and whose key matches. Returns false if there is no such
+    /// request.
     pub(super) fn complete(&mut self, matches_key: impl Fn(K) -> bool, reply: Reply) -> bool {
         let slot = self
             .requests
@@ -40,13 +43,13 @@ impl<K: Copy> ReorderBuffer<K> {
         }
     }
 
-    /// The oldest request's answer, if it is known.
+    /// Removes the oldest request and returns its reply, if that has arrived.
     pub(super) fn pop(&mut self) -> Option<Reply> {
         self.requests.front()?.1.as_ref()?;
         self.requests.pop_front()?.1
     }
 
-    /// True if nothing was asked that was not answered.
+    /// Returns true if the replies to all requests have been popped.
     pub(super) fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }

@@ -1,5 +1,5 @@
-//! The JSON protocol of Amazon SQS, without signatures. A put sends messages, a reserve receives as many, and a delete
-//! deletes them. A batch of one uses the actions for single messages.
+//! The codec for the JSON protocol of Amazon SQS, without signatures. A put sends a batch of messages, a reserve
+//! receives as many, and a delete deletes them. A batch of one uses the actions for single messages.
 
 use anyhow::{Context, bail};
 use bytes::{Bytes, BytesMut};
@@ -12,23 +12,23 @@ use trellis_wire::beanstalk::{Reply, Request};
 use super::http::{WAIT_SECONDS, take_response, to_letters};
 use super::{Codec, CodecOptions};
 
-/// A connection with one request in flight.
+/// An SQS connection with at most one request in flight.
 #[derive(Debug)]
 pub(super) struct Sqs {
     batch: usize,
-    /// As JSON. The server chooses it.
+    /// The URL that `CreateQueue` returned, encoded as a JSON string.
     queue_url: String,
     input: BytesMut,
     pending: Option<Pending>,
-    /// The JSON of a send, which is the same each time.
+    /// The cached JSON body of a send, which is the same for every put.
     send_body: Option<String>,
-    /// The receipt handles for the next delete, as JSON.
+    /// The receipt handles for the next delete, each encoded as a JSON string.
     handles: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Pending {
-    /// A request that has no equivalent in SQS.
+    /// A beanstalkd request, such as `watch`, that has no equivalent in SQS. Nothing is sent.
     NoOp,
     Create,
     Send,
@@ -36,7 +36,7 @@ enum Pending {
     Delete,
 }
 
-/// The response to any action.
+/// The fields that the benchmark reads from the response to any action.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Response {
@@ -64,12 +64,12 @@ impl Sqs {
         }
     }
 
-    /// `single`, or its variant for batches.
+    /// Returns the action `single` if the batch size is one, and otherwise `batch`.
     fn action(&self, single: &'static str, batch: &'static str) -> &'static str {
         if self.batch == 1 { single } else { batch }
     }
 
-    /// The JSON of a send or a delete, in which `field` has one of the JSON `values` for each message.
+    /// Returns the JSON body of a send or a delete. Each message gets one of the JSON-encoded `values` in its `field`.
     fn request_body(&self, field: &str, values: &[String]) -> String {
         let url = &self.queue_url;
         if let [value] = values {
@@ -81,7 +81,7 @@ impl Sqs {
         format!(r#"{{"QueueUrl":{url},"Entries":[{entries}]}}"#)
     }
 
-    /// Receives the messages that the batch still lacks.
+    /// Receives as many messages as are needed to complete the batch.
     fn receive(&mut self, out: &mut BytesMut) {
         let (url, max) = (&self.queue_url, self.batch - self.handles.len());
         let body = format!(
@@ -150,11 +150,11 @@ impl Codec for Sqs {
         let is_single = self.batch == 1;
         let response: Response = match pending {
             Pending::NoOp => Response::default(),
-            // DeleteMessage has no result, and servers differ in how they write that.
+            // `DeleteMessage` has no result, and servers differ in the body that they send for it.
             Pending::Delete if is_single => return Ok(Some(Reply::Deleted)),
             _ => serde_json::from_slice(&body)?,
         };
-        // A batch has the status 200 even if its entries fail.
+        // A batch request has the status 200 even if its entries fail.
         let is_complete = if is_single {
             response.message_id.is_some()
         } else {
@@ -227,7 +227,7 @@ mod tests {
         String::from_utf8_lossy(&out).into_owned()
     }
 
-    /// Returns the reply, and the request that the response causes.
+    /// Feeds a response to the codec. Returns the decoded reply, and any follow-up request that the codec wrote.
     fn respond(sqs: &mut Sqs, status: u16, body: &str) -> (anyhow::Result<Option<Reply>>, String) {
         let (length, mut out) = (body.len(), BytesMut::new());
         sqs.feed(

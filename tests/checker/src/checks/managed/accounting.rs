@@ -1,4 +1,5 @@
-//! M1, M3, M7 and M9: every message is accounted for, unaltered, and eventually processed.
+//! Checks M1, M3, M7 and M9: every message is accounted for, delivered unaltered and eventually processed, and
+//! operations have valid results. It also checks the limits on moves (M4).
 
 use super::{
     failures, timing,
@@ -10,7 +11,7 @@ use crate::{
     workload::scenario::{Action, Consumer, Exhausted, Operation},
 };
 
-/// A message exists once, and never again after it is done.
+/// Checks that one send creates only one message, and that a message is not delivered again after it is done.
 pub(super) fn check_identity(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     for (message, observed) in trace.deliveries() {
         if observed.delivery.id != message.deliveries[0].delivery.id {
@@ -36,7 +37,8 @@ pub(super) fn check_identity(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
-/// What is wrong in a single response.
+/// Checks the events that can be judged one at a time: delivered bodies, limited moves, queue deletions and unexpected
+/// responses.
 pub(super) fn check_responses(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     let scenario = trace.scenario;
     // A put with an unknown outcome may arrive after the deletion.
@@ -48,6 +50,7 @@ pub(super) fn check_responses(trace: &ScenarioTrace<'_>) -> Result<(), Finding> 
     for (time, event) in trace.events {
         let (invariant, description) = match event {
             Event::Delivered(delivery) => {
+                // These consumers receive the body as embedded JSON, which drops surrounding whitespace.
                 let is_embedded_json =
                     matches!(delivery.consumer, Consumer::Lease | Consumer::Batch);
                 let sent = scenario
@@ -79,7 +82,8 @@ pub(super) fn check_responses(trace: &ScenarioTrace<'_>) -> Result<(), Finding> 
     Ok(())
 }
 
-/// Every acknowledged message is still there or has a reason to be gone, and the counters agree.
+/// Checks that the queue's counters add up, and that each acknowledged message was processed, still exists, or is gone
+/// for a counted reason.
 pub(super) fn check_audit(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     for (time, totals) in trace.counters() {
         if totals.sent + totals.moved_in
@@ -135,7 +139,7 @@ pub(super) fn check_audit(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
-/// Every scenario completes once the faults are over.
+/// Checks that the scenario completed, if the run has a drain phase.
 pub(super) fn check_progress(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     let ended = trace.events.iter().any(|(_, event)| *event == Event::Ended);
     let Some(drain_phase) = trace.run.drain_phase.as_ref().filter(|_| !ended) else {

@@ -1,7 +1,7 @@
-//! M2 and M8: which deliveries count as failures.
+//! Checks M2 and M8: the cluster counts the failures that consumers caused, and no others.
 //!
-//! Consumers never give up on a pending request and settle well within their time, so every failure that they did not
-//! choose is the cluster's. That includes deliveries that no consumer saw.
+//! The workload's consumers never give up on a pending request, and settle well within their timeout. Any failure that
+//! they did not choose is therefore the cluster's fault. That includes deliveries that no consumer saw.
 
 use super::{
     add_coverage,
@@ -13,15 +13,17 @@ use crate::{
     workload::scenario::{Action, LONG_TIMEOUT_S, Operation, TIMEOUT_S},
 };
 
-/// Faults of the clients' network. To a healthy cluster they look like failures of the worker.
+/// The numbers of the faults that cut the clients' network. A healthy cluster cannot distinguish them from failures of
+/// a worker.
 const CLIENT_FAULTS: [u32; 2] = [16, 19];
-/// How long after such a fault a delivery that it delayed can still begin.
+/// A delivery that a client fault delayed can still begin this long after the fault has ended.
 const CLIENT_RECOVERY: Nanos = 5 * SECOND;
-/// The latest verdict on an abandoned delivery.
+/// The maximum time from a delivery until the cluster has counted its timeout.
 const TIMEOUT_DETECTION_MAX: Nanos = (LONG_TIMEOUT_S as u64 + 4) * SECOND;
-/// How far a receiver's and a node's order of responses may differ.
+/// The maximum time by which a webhook receiver and a node may disagree about the order of responses.
 const REORDERING_MAX: Nanos = SECOND;
 
+/// Whether the cluster may have counted this delivery as a failure by the time `as_of`.
 fn may_count_as_failure(
     trace: &ScenarioTrace<'_>,
     message: &MessageTrace<'_>,
@@ -32,6 +34,8 @@ fn may_count_as_failure(
         Some((_, Action::Fail | Action::Crash)) => true,
         Some((_, Action::Abandon)) => !granting_node_died(trace, observed),
         Some((_, Action::Unavailable)) if trace.scenario.no_grace => true,
+        // During an outage, an error may count only if the receiver also gave another kind of response at about that
+        // time.
         Some((time, Action::Unavailable)) => {
             let earlier = message
                 .deliveries
@@ -49,7 +53,7 @@ fn may_count_as_failure(
     }
 }
 
-/// Whether the granting node died while the delivery was certainly still running.
+/// Whether the node that granted the delivery was killed while the delivery was certainly still running.
 fn granting_node_died(trace: &ScenarioTrace<'_>, observed: &DeliveryTrace<'_>) -> bool {
     let timeout = observed.delivery.timeout_s.unwrap_or(TIMEOUT_S);
     let running = observed.received_at
@@ -61,6 +65,7 @@ fn granting_node_died(trace: &ScenarioTrace<'_>, observed: &DeliveryTrace<'_>) -
     })
 }
 
+/// Whether the cluster must count this delivery as a failure.
 fn must_count_as_failure(
     trace: &ScenarioTrace<'_>,
     message: &MessageTrace<'_>,
@@ -92,7 +97,8 @@ fn must_count_as_failure(
     }
 }
 
-/// The most failures that these deliveries can have cost a message.
+/// Returns the maximum number of failures that `deliveries` can have cost the message by `as_of`. After a client fault
+/// there is no limit.
 fn failures_max(
     trace: &ScenarioTrace<'_>,
     message: &MessageTrace<'_>,
@@ -113,7 +119,7 @@ fn failures_max(
         .count() as u64
 }
 
-/// Whether these deliveries can have killed the message.
+/// Whether `deliveries` can have made the message dead by `as_of`, by a rejection or by using up its retries.
 pub(super) fn may_be_dead(
     trace: &ScenarioTrace<'_>,
     message: &MessageTrace<'_>,
@@ -126,7 +132,8 @@ pub(super) fn may_be_dead(
         || failures_max(trace, message, deliveries, as_of) > trace.scenario.max_retries.into()
 }
 
-/// The cluster counts no more failures than consumers caused.
+/// Checks that the cluster counts no more failures than consumers caused. A violation is reported as M2, or as M5 if
+/// the scenario has an outage.
 pub(super) fn check_upper_bound(
     trace: &ScenarioTrace<'_>,
     coverage: &mut Coverage,
@@ -172,7 +179,7 @@ pub(super) fn check_upper_bound(
     Ok(())
 }
 
-/// Failures of consumers on a healthy cluster are counted and use up the retries.
+/// Checks M8: the failures that must count appear in the queue's counters and use up the message's retries.
 pub(super) fn check_lower_bound(
     trace: &ScenarioTrace<'_>,
     coverage: &mut Coverage,

@@ -1,4 +1,5 @@
-//! M10: message history agrees with what clients saw, and has a gap only for a reason.
+//! Checks M10: message history agrees with what clients saw, and has gaps only after its own limit, a full disk or a
+//! restore.
 
 use super::{add_coverage, trace::ScenarioTrace};
 use crate::{Coverage, Finding, Invariant, history::managed::Event};

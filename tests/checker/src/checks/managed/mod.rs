@@ -1,4 +1,5 @@
-//! M1 to M10: the rules of managed queues, checked scenario by scenario.
+//! Checks the invariants of managed queues, M1 to M10, separately for each scenario. Some checks apply only to
+//! scenarios that began at feature level 3 or 4 or later.
 
 mod accounting;
 mod failures;
@@ -51,6 +52,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     findings
 }
 
+/// Adds `number` to the entry `label` of [`Coverage::managed`].
 fn add_coverage(coverage: &mut Coverage, label: &str, number: usize) {
     *coverage.managed.entry(label.to_owned()).or_default() += number as u64;
 }

@@ -1,4 +1,5 @@
-//! M4: a message of an ordered key is delivered only after those that arrived before it have left.
+//! Checks M4: a message with an ordered key is delivered only after the earlier messages with that key have left the
+//! queue.
 
 use super::{
     add_coverage, failures, timing,
@@ -13,12 +14,13 @@ use crate::{
 /// One stay of a message in the main queue. A redriven message has two.
 struct QueueStay<'a> {
     message: &'a MessageTrace<'a>,
-    /// The earliest and the latest time of its arrival.
+    /// The earliest and the latest time at which the message can have entered the queue.
     arrival: (Nanos, Nanos),
+    /// Whether the message entered the queue through a move or a redrive.
     moved: bool,
-    /// The deliveries that may belong to it.
+    /// The deliveries that may belong to this stay.
     deliveries: Vec<DeliveryTrace<'a>>,
-    /// The first delivery that certainly belongs to it, or to a later stay.
+    /// The time of the first delivery that certainly belongs to this stay or a later one.
     first_delivery: Option<Nanos>,
 }
 
@@ -72,6 +74,7 @@ fn stays<'a>(trace: &ScenarioTrace<'_>, message: &'a MessageTrace<'a>) -> Vec<Qu
 }
 
 impl QueueStay<'_> {
+    /// Whether this stay must end before `other` can be delivered.
     fn blocks(&self, other: &Self) -> bool {
         let earlier = match self.moved && other.moved {
             true => self

@@ -1,4 +1,5 @@
-//! The upper bound of M6: no message is delivered after its retention period, and each is discarded soon.
+//! Checks the upper bound of M6: no message is delivered after its retention period, and an expired message is
+//! discarded promptly.
 
 use super::{
     add_coverage,
@@ -13,12 +14,13 @@ use crate::{
 
 /// The longest that a healthy cluster takes to respond, or to pass a granted delivery to its consumer.
 const LATENCY: Nanos = SECOND;
-/// The longest delivery, including one extension.
+/// The maximum duration of a delivery, including one extension of its lease.
 const DELIVERY_MAX: Nanos = (2 * LONG_TIMEOUT_S as u64 + 2) * SECOND;
-/// The longest backoff of a message that a move takes along.
+/// The maximum backoff that a message keeps when it is moved.
 const SOURCE_BACKOFF_MAX: Nanos = 2 * SECOND;
 
-/// The time by which a message has certainly expired, if that is known and no restore has postponed it until `by`.
+/// Returns the time by which the message has certainly expired. Returns `None` if that is unknown, or if a restore
+/// before `as_of` may have postponed it.
 fn expiry(trace: &ScenarioTrace<'_>, message: &MessageTrace<'_>, as_of: Nanos) -> Option<Nanos> {
     // A schedule sends its message after the acknowledgement.
     let sent = message
@@ -26,7 +28,7 @@ fn expiry(trace: &ScenarioTrace<'_>, message: &MessageTrace<'_>, as_of: Nanos) -
         .filter(|_| message.plan.route != Route::Schedule)?;
     let due = sent + u64::from(message.plan.delay_s) * SECOND;
     let start = match trace.scenario.operation {
-        // The period starts again when a message enters the queue.
+        // The retention period restarts when a message enters the queue.
         Some(Operation::Move | Operation::Redrive) => {
             due.max(trace.operation_interval?.1 + SOURCE_BACKOFF_MAX)
         }
@@ -67,6 +69,7 @@ pub(super) fn check_no_late_delivery(
     Ok(())
 }
 
+/// Checks that the backlog of a healthy cluster includes no expired message, unless a delivery of it may be in flight.
 pub(super) fn check_discarded(
     trace: &ScenarioTrace<'_>,
     coverage: &mut Coverage,

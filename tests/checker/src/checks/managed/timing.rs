@@ -1,4 +1,4 @@
-//! M6: delays, leases and retention never end early.
+//! Checks the lower bounds of M6: delays, leases and retention never end early.
 
 use super::trace::{MessageTrace, ScenarioTrace};
 use crate::{
@@ -44,7 +44,8 @@ pub(super) fn check_delays(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
-/// Nobody else receives a leased message, even if the granting node dies.
+/// Checks that a leased message is not delivered again before the lease is settled or expires, even if the granting
+/// node dies. A restore is the only exception.
 pub(super) fn check_leases(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     for (message, lease) in trace
         .deliveries()
@@ -85,6 +86,7 @@ pub(super) fn check_leases(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
+/// Checks that the `expired` counter does not exceed the number of messages that were old enough to expire.
 pub(super) fn check_retention(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     for (time, counters) in trace.counters() {
         let old_enough = trace

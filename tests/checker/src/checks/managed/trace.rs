@@ -10,40 +10,47 @@ use crate::{
     workload::scenario::{Action, Consumer, Message, Operation, Route, Scenario},
 };
 
-/// The feature level from which all rules apply.
+/// The feature level from which failures, order, leases, webhooks and message history are checked. The upper bound of
+/// retention needs level 4.
 const STRICT_LEVEL_MIN: u32 = 3;
 
+/// The events of one scenario, grouped by message and delivery.
 pub(super) struct ScenarioTrace<'a> {
     pub(super) run: &'a Run,
     pub(super) events: &'a [(Nanos, Event)],
     pub(super) scenario: &'a Scenario,
+    /// Whether `level` is at least [`STRICT_LEVEL_MIN`].
     pub(super) strict: bool,
     /// The feature level at which the scenario began.
     pub(super) level: u32,
-    /// The messages whose sending began.
+    /// The messages that the producer has started to send, indexed by message number.
     pub(super) messages: Vec<MessageTrace<'a>>,
-    /// When the operation began and when it was acknowledged.
+    /// When the operator's action (the scenario's [`Operation`]) began and when it was acknowledged.
     pub(super) operation_interval: Option<(Nanos, Nanos)>,
 }
 
-/// What clients saw of one message.
+/// What clients observed of one message.
 pub(super) struct MessageTrace<'a> {
     pub(super) number: usize,
     pub(super) plan: &'a Message,
     pub(super) send_started_at: Nanos,
     pub(super) acknowledged_at: Option<Nanos>,
     pub(super) deliveries: Vec<DeliveryTrace<'a>>,
-    /// Its attempts before the operation moved it into the main queue.
+    /// The message's number of attempts when the operator moved it into the main queue. `None` unless it was certainly
+    /// moved.
     pub(super) attempts_before_move: Option<u32>,
 }
 
-/// One delivery and its outcome.
+/// One delivery to a consumer, and what the consumer did with it.
 #[derive(Clone, Debug)]
 pub(super) struct DeliveryTrace<'a> {
     pub(super) received_at: Nanos,
     pub(super) delivery: &'a Delivery,
+    /// When the consumer sent a successful request to extend the lease.
     pub(super) extended_at: Option<Nanos>,
+    /// The consumer's action, and when it began.
     pub(super) action: Option<(Nanos, Action)>,
+    /// When the cluster confirmed the action.
     pub(super) confirmed_at: Option<Nanos>,
 }
 
@@ -61,7 +68,7 @@ impl MessageTrace<'_> {
             .any(|observed| observed.has_action(action, as_of))
     }
 
-    /// When the cluster first confirmed that it is done.
+    /// Returns when the cluster first confirmed an acknowledgement of the message.
     pub(super) fn done_at(&self) -> Option<Nanos> {
         let acks = self
             .deliveries
@@ -72,6 +79,7 @@ impl MessageTrace<'_> {
 }
 
 impl<'a> ScenarioTrace<'a> {
+    /// Returns `None` if `events` does not start with [`Event::Began`], or refers to an unknown message or delivery.
     pub(super) fn new(run: &'a Run, events: &'a [(Nanos, Event)]) -> Option<Self> {
         let (_, Event::Began { scenario, level }) = events.first()? else {
             return None;
@@ -158,18 +166,18 @@ impl<'a> ScenarioTrace<'a> {
         })
     }
 
-    /// When this operation was acknowledged, if it is the scenario's.
+    /// Returns when `operation` was acknowledged, if it is the scenario's operation.
     pub(super) fn operation_completed_at(&self, operation: Operation) -> Option<Nanos> {
         let (_, time) = self.operation_interval?;
         (self.scenario.operation == Some(operation)).then_some(time)
     }
 
-    /// How much too early a deadline may fire.
+    /// How early a timer may fire without a violation.
     pub(super) fn early_tolerance(&self) -> Nanos {
         self.run.header.bounds.early_ms * MILLI
     }
 
-    /// A violation, with the history of the messages that show it.
+    /// Returns a finding as an error. Its excerpt lists the scenario's settings and the deliveries of `messages`.
     pub(super) fn violation(
         &self,
         invariant: Invariant,

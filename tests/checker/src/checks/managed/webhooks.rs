@@ -1,4 +1,5 @@
-//! M5: consumer changes and the circuit breaker. The cost of an outage is checked in `blame`.
+//! Checks M5: changes of a queue's consumer or a schedule's URL take effect, and the circuit breaker starves no
+//! message. The module `failures` checks that an outage costs no retries.
 
 use super::{add_coverage, trace::ScenarioTrace};
 use crate::{
@@ -7,9 +8,11 @@ use crate::{
     workload::scenario::{Consumer, Operation},
 };
 
-/// The minute that the breaker may take, plus the time for a message's delay and for the backlog before it.
+/// The longest wait for a message's first delivery: the minute that the circuit breaker may take, plus the message's
+/// delay and the backlog before it.
 const FIRST_ATTEMPT_DELAY_MAX: u64 = 80 * SECOND;
 
+/// Checks that a message sent after the consumer was replaced does not go to the old consumer.
 pub(super) fn check_replaced_consumer(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     let (Some(Operation::Replace(new_consumer)), Some((_, time))) =
         (trace.scenario.operation, trace.operation_interval)
@@ -32,7 +35,7 @@ pub(super) fn check_replaced_consumer(trace: &ScenarioTrace<'_>) -> Result<(), F
     Ok(())
 }
 
-/// A change to a schedule's URL and body takes effect as a whole or not at all.
+/// Checks that a change to a schedule's URL and body takes effect as a whole or not at all.
 pub(super) fn check_url_changes(
     trace: &ScenarioTrace<'_>,
     coverage: &mut Coverage,
@@ -58,7 +61,7 @@ pub(super) fn check_url_changes(
             }
             Event::UrlRun { body, url, stored } => {
                 let is_possible = |change| change == current || uncertain.contains(&change);
-                // The URLs differ rightly only if a late change came between the run and its delivery.
+                // The URL may differ from the body only if a late change took effect between the run and its delivery.
                 if ![body, url, stored].into_iter().all(is_possible)
                     || (url != body && stored == body)
                 {
@@ -75,6 +78,8 @@ pub(super) fn check_url_changes(
     Ok(())
 }
 
+/// Checks that a healthy cluster first delivers each message to an available webhook within
+/// [`FIRST_ATTEMPT_DELAY_MAX`].
 pub(super) fn check_starvation(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     let scenario = trace.scenario;
     if scenario.consumers != [Consumer::Webhook] || scenario.outage.is_some() {

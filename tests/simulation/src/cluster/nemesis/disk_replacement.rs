@@ -1,3 +1,5 @@
+//! The faults that replace a node's disk: a restore from a backup, a stale copy, and a duplicate on another host.
+
 use rand::RngExt;
 
 use trellis_node::membership::Identity as _;
@@ -12,22 +14,23 @@ use super::{
     Nemesis,
 };
 
-/// How long a restored cluster has to admit its members before the next fault, in milliseconds.
+/// The time that a restored cluster gets to admit its members before the next fault.
 const REJOIN_MS: u64 = 3_000;
 
-/// How long a restore waits for other faults to end, in milliseconds.
+/// How long a planned restore waits for other faults to end and the nodes to become ready.
 const RESTORE_WAIT_MS: u64 = 6_000;
 
 impl Nemesis {
-    /// Holds back further faults until a restore is possible.
+    /// Plans a restore, which postpones further faults until it has happened or timed out.
     pub(super) fn plan_restore(&mut self, world: &World) {
-        // The first node starts alone, so nothing would outvote a wrong wall clock.
+        // The first node of a restored cluster starts alone, so no other clock could outvote its wrong wall clock.
         if self.extra_host.is_none() && self.skewed_host != Some(0) {
             self.restore_deadline_ms = world.now + RESTORE_WAIT_MS;
         }
     }
 
-    /// Restores the cluster from a backup, if no fault is in effect, and starts it after some downtime.
+    /// Restores the cluster from a backup if no fault is active and all nodes are ready. The nodes start after a random
+    /// downtime.
     pub(super) fn try_restore(&mut self, world: &mut World) {
         if !self.active_faults.is_empty() || !world.now.is_multiple_of(100) {
             return;
@@ -59,7 +62,8 @@ impl Nemesis {
         );
     }
 
-    /// Whether one more disk may be lost for good: all are there, and most disks were never lost.
+    /// Returns whether another disk may be lost. All initial members must be running without an active fault, a
+    /// restored cluster must be complete, and the lost disks must remain a minority.
     pub(super) fn may_lose_disk(&self, world: &World) -> bool {
         let node_count = world.clients.nodes.len();
         let running = world
@@ -72,7 +76,8 @@ impl Nemesis {
             && !world.awaits_initial_members()
     }
 
-    /// Remembers the disk of a cluster without a process.
+    /// Saves a copy of the host's disk for a later [`Fault::StaleDisk`], unless one is already saved. The host must
+    /// have no process.
     pub(super) fn save_stale_disk(&mut self, world: &mut World, index: usize) {
         let dir = &mut world.hosts[index].dir;
         let (copy, current) = (dir.after_crash(0), dir.after_crash(0));
@@ -82,7 +87,8 @@ impl Nemesis {
             .or_insert(copy.detach_identity());
     }
 
-    /// Starts a copy of the disk of a node, which runs, is stopped, or dies and comes back. Its cluster.
+    /// Starts a duplicate of the node on a new host, and returns that host's index. The original keeps running, or is
+    /// frozen or killed for a while.
     pub(super) fn start_duplicate(&mut self, world: &mut World, index: usize) -> usize {
         let duplicate = world.add_duplicate(index);
         let ends_at_ms = world.now + self.random.random_range(300..3_000);
@@ -115,7 +121,7 @@ impl Nemesis {
         duplicate
     }
 
-    /// From now on the node must not stop by itself, unless its disk is still the old one.
+    /// Makes any further stop of the node a violation, unless it still has a stale disk.
     pub(super) fn forbid_stop(&self, world: &mut World, index: usize) {
         let is_stale_disk = |active: &ActiveFault| {
             active.fault == Fault::StaleDisk && active.hosts.contains(&index)
@@ -125,24 +131,25 @@ impl Nemesis {
         }
     }
 
-    /// A node with an old disk has had its time, and may not stop from now on. Whether it stopped:
-    /// without a process, or with one at which nobody has looked yet.
+    /// Ends a stale disk fault, and returns whether the node had stopped. Unless it is running normally, its process is
+    /// killed and its disk is wiped.
     pub(super) fn end_stale_disk(&mut self, world: &mut World, index: usize) -> bool {
         let host = &world.hosts[index];
         let stage = host.status().map(|status| status.stage);
         let stopped = host.process.is_none() || stage == Some("stopped");
         if stage == Some("running") {
-            // Nobody may have known better: then it goes on like any other.
+            // It is possible that no peer knew of a newer state. The node then continues as a normal member.
             return false;
         }
-        // Nor may one that still asks be told so later, when faults end early.
+        // If the fault ends early, the node may still be waiting for replies to its hello. Kill it too, so that it
+        // cannot stop later, when that would be a violation.
         world.kill(index, true, 0);
         world.wipe(index);
         stopped
     }
 }
 
-/// The node of a cluster starts once more with an older disk.
+/// Restarts the node from an older copy of its disk, and allows it to stop.
 pub(super) fn restart_with_stale_disk(world: &mut World, index: usize, stale_disk: DataDir) {
     world.kill(index, false, 0);
     world.hosts[index].dir = stale_disk;
@@ -151,8 +158,8 @@ pub(super) fn restart_with_stale_disk(world: &mut World, index: usize, stale_dis
 }
 
 impl World {
-    /// Whether a restored cluster still lacks members. Until then one disk may be its majority, and a copy of an
-    /// empty node is as good as the original.
+    /// Returns whether a restored cluster still lacks members. Until it has them, one disk may be its majority, and a
+    /// copy of an empty node is as valid as the original.
     pub(super) fn awaits_initial_members(&self) -> bool {
         self.hosts[0].dir.identity.awaits_initial_members()
     }

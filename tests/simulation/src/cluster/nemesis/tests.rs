@@ -1,3 +1,5 @@
+//! Tests of recovery from stale disks and restores, with scripted faults.
+
 use std::time::Duration;
 
 use trellis_checker::{
@@ -12,10 +14,10 @@ use super::{
     disk_replacement::restart_with_stale_disk,
 };
 
-/// What all three nodes may take to be ready.
+/// How long a test waits for nodes to become ready or reach another expected state.
 const READY_TIMEOUT_MS: u64 = 60_000;
 
-/// Three nodes, and nobody who writes down what becomes of them.
+/// Creates three hosts without processes. The history is discarded.
 fn three_node_world(seed: u64) -> World {
     let net = Net::new(seed);
     let header = Header {
@@ -51,8 +53,8 @@ fn wait_until_all_ready(world: &mut World) {
     );
 }
 
-/// Seed 133 had its last fault an eighth of a second before the end: the node had been told, nobody
-/// had looked, and then it was said to stop without a reason.
+/// If the fault ends just after the node has detected its stale disk, and before the world has sampled its status, the
+/// stop must not be reported as a violation.
 #[test]
 fn a_stale_disk_fault_can_be_healed_at_any_time() {
     trellis_consensus::run_blocking_inline();
@@ -68,7 +70,7 @@ fn a_stale_disk_fault_can_be_healed_at_any_time() {
         world.kill(0, true, 0);
         nemesis.save_stale_disk(&mut world, 0);
         world.start(0);
-        // It is ready before the others know its new run.
+        // The node becomes ready before its peers learn its new epoch, which they need to recognize the stale disk.
         wait_until_all_ready(&mut world);
         world.run_until(3_000, |_| false);
 
@@ -106,7 +108,7 @@ fn empty_nodes_join_a_restored_cluster_whose_first_node_was_unreachable() {
     assert!(world.run_until(READY_TIMEOUT_MS, |world| {
         world.restore().expect("a restore")
     }));
-    // Both had found the cluster, but were not admitted yet.
+    // Simulate two nodes that had bound themselves to the cluster but were not admitted yet.
     let cluster = world.hosts[0].dir.identity.cluster().expect("a cluster");
     for index in [1, 2] {
         world.hosts[index]
@@ -144,7 +146,7 @@ fn a_node_that_restarts_after_a_refused_join_is_admitted() {
             .is_some_and(|it| it.members.iter().filter(|it| it.voter).count() == 2)
     };
     assert!(world.run_until(READY_TIMEOUT_MS, has_two_voters));
-    // Without a leader, both members get to know the newcomer's process and refuse it.
+    // Without a leader, both members see the new node's process and refuse its request to join.
     let [a, b] = [0, 1].map(|index| world.hosts[index].id);
     world.net.cut(a, b);
     world.net.cut(b, a);

@@ -1,4 +1,4 @@
-//! What the ends of connections do.
+//! The socket operations of the simulated network: read, write, shutdown and readiness.
 
 use std::{
     io,
@@ -102,6 +102,8 @@ impl Net {
         }
     }
 
+    /// Returns the result of `ready` if it has one, and otherwise registers the waker in `slot`. Returns `if_closed` if
+    /// the connection no longer exists.
     fn poll<T>(
         &self,
         connection: TcpConnectionId,
@@ -149,6 +151,7 @@ impl Net {
         })
     }
 
+    /// Waits for the peer's FIN or a reset. The result is true for a reset.
     pub(in crate::cluster) fn poll_hung_up(
         &self,
         connection: TcpConnectionId,

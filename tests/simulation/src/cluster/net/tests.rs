@@ -1,4 +1,4 @@
-//! What a connection promises, and what becomes of it.
+//! Tests of the simulated network's delivery, partitions and crashes.
 
 use std::task::Waker;
 
@@ -7,7 +7,7 @@ use super::*;
 const A: HostId = 1;
 const B: HostId = 2;
 
-/// Two machines and a connection from the first to the second.
+/// Returns a network with hosts A and B, and both sockets of a connection from A to B. The connection's ID is 1.
 fn connected() -> (Net, Socket, Socket) {
     let net = Net::new(1);
     net.power_on(A, "a");
@@ -98,7 +98,7 @@ fn a_killed_process_resets_connections_and_a_powered_off_host_is_silent() {
         unanswered.try_recv().is_err(),
         "a powered-off host does not respond"
     );
-    // Its new kernel knows nothing of the connection.
+    // After the reboot, the kernel does not know the connection and resets it.
     net.power_on(B, "b");
     assert_eq!(net.write(1, 0, b"again").ok(), Some(5));
     advance(&net, 10);

@@ -17,7 +17,7 @@ use super::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// `dead` is the dead-letter queue of `queue`. Both are empty and have no other clients.
+/// Runs both checks. `queue` and its dead-letter queue must be empty and have no other clients.
 pub(super) async fn run<P: Environment>(
     context: &ScenarioContext<P>,
     queue: &str,
@@ -96,7 +96,7 @@ async fn check_dead_letter_in_flight<P: Environment>(
     }
     let delete = json!({"action": "delete", "ids": [message["id"]], "in_flight": true});
     let deleted = post("/actions", delete).await?.body;
-    // After a delay the lease may have ended, and then the deletion is allowed.
+    // If the requests were slow, the lease may have ended, and then the deletion is allowed.
     if deleted["done"] != 0 && context.shared.now() < pulled_at + SECOND {
         return Err(format!(
             "{lease} of {dead_letter_queue} was deleted through {queue}"

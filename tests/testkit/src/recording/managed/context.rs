@@ -1,4 +1,4 @@
-//! What the clients of one scenario share.
+//! The state that the clients of one scenario share, and their retry logic for API requests.
 
 use std::{
     collections::BTreeSet,
@@ -31,23 +31,28 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause before another node is tried.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// The plan of one scenario, and the deliveries that its consumers have seen.
 pub(super) struct ScenarioContext<P> {
     pub(super) shared: Arc<RunContext<P>>,
     pub(super) number: u32,
     pub(super) scenario: Scenario,
+    /// The cluster's feature level when the scenario started.
     pub(super) level: u32,
     /// The operator has replaced the initial consumers.
     pub(super) consumers_replaced: AtomicBool,
     nodes: usize,
+    /// A counter that selects nodes in round-robin order.
     node_cursor: AtomicUsize,
     deliveries: Mutex<Vec<Observation>>,
 }
 
-/// A delivery and what the scenario wants done with it.
+/// How the scenario wants a consumer to handle one delivery.
 pub(super) struct DeliveryPlan {
+    /// The delivery's number within the scenario.
     pub(super) delivery: usize,
     pub(super) action: Action,
     pub(super) work_time: Duration,
+    /// Whether a lease holder extends its lease and works past the initial processing timeout.
     pub(super) slow: bool,
 }
 
@@ -100,7 +105,7 @@ impl<P: Environment> ScenarioContext<P> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The messages that were delivered at least once.
+    /// Returns the indexes of the messages that were delivered at least once.
     pub(super) fn delivered_messages(&self) -> BTreeSet<usize> {
         self.deliveries()
             .iter()
@@ -112,7 +117,8 @@ impl<P: Environment> ScenarioContext<P> {
         self.deliveries().clone()
     }
 
-    /// For how long the scenario's queues keep history: most for the whole run, some briefly, some not at all.
+    /// Returns the `history_s` setting of the scenario's queues. Most scenarios keep message history for an hour, one
+    /// in seven for 3 s, and one in seven not at all. Below feature level 3, none keeps any.
     pub(super) fn history_s(&self) -> Option<u32> {
         match self.number % 7 {
             _ if self.level < 3 => None,
@@ -122,9 +128,10 @@ impl<P: Environment> ScenarioContext<P> {
         }
     }
 
+    /// Records a delivery, and returns how the consumer must handle it.
     pub(super) fn on_delivered(&self, delivery: Delivery) -> DeliveryPlan {
         let message = self.scenario.message_of(&delivery.body);
-        // Recorded under the lock, because the order of the records numbers the deliveries.
+        // Record under the lock, because the checker numbers deliveries in the order of their records.
         let mut deliveries = self.deliveries();
         self.record(Event::Delivered(delivery.clone()));
         let earlier = deliveries
@@ -151,6 +158,7 @@ impl<P: Environment> ScenarioContext<P> {
         }
     }
 
+    /// Records the action that the consumer is about to take.
     pub(super) fn on_handled(&self, plan: &DeliveryPlan, action: Action) {
         self.deliveries()[plan.delivery].action = Some(action);
         self.record(Event::Handled {
@@ -159,6 +167,7 @@ impl<P: Environment> ScenarioContext<P> {
         });
     }
 
+    /// Records that the cluster confirmed the consumer's action.
     pub(super) fn on_confirmed(&self, plan: &DeliveryPlan) {
         self.deliveries()[plan.delivery].is_confirmed = true;
         self.record(Event::Confirmed {
@@ -166,7 +175,8 @@ impl<P: Environment> ScenarioContext<P> {
         });
     }
 
-    /// Sends a request that must not be repeated. `None` means that the outcome is unknown.
+    /// Sends a request at most once, trying further nodes only while it cannot connect. Returns `None` if the outcome
+    /// is unknown: after a timeout, an I/O error or a 5xx status.
     pub(super) async fn send_once(&self, request: &Request) -> Option<Response> {
         self.send_once_from(request, &mut self.next_node(), REQUEST_TIMEOUT)
             .await
@@ -191,7 +201,8 @@ impl<P: Environment> ScenarioContext<P> {
         }
     }
 
-    /// Tries one node after the other, beginning with `node`, until one gives a definite response.
+    /// Retries a request on one node after another, starting at `node`, until it gets a status below 500 that is not a
+    /// refusal for lack of memory.
     pub(super) async fn send_retrying_from(
         &self,
         request: &Request,
@@ -201,7 +212,8 @@ impl<P: Environment> ScenarioContext<P> {
         let mut retried = false;
         loop {
             match self.send_once_from(request, &mut node, time_limit).await {
-                // Memory is short for a while. With the same key, only the refused part of a batch is tried again.
+                // The lack of memory is temporary. With the same idempotency key, the retry affects only the refused
+                // part of a batch.
                 Some(response) if response.lacks_memory() => {}
                 Some(response) => {
                     return Response {
@@ -220,7 +232,8 @@ impl<P: Environment> ScenarioContext<P> {
             .await
     }
 
-    /// Repeats a request that must succeed, or be refused with one of these codes.
+    /// Retries a request until it gets a definite response. Fails unless that is a success, or an error with one of
+    /// `allowed_codes`.
     pub(super) async fn expect_ok(
         &self,
         request: Request,

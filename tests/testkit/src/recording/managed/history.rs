@@ -15,35 +15,38 @@ use super::{
     http::{Request, messages, number},
 };
 
-/// The name with which workers pull.
+/// The worker name that HTTP pulls send in the `trellis-worker` header.
 pub(super) const WORKER_NAME: &str = "lease-worker";
 
-/// The attempts that the producer gives an imported message.
+/// The number of earlier attempts that the producer declares for an imported message.
 pub(super) const IMPORTED_ATTEMPTS: u32 = 2;
 
 /// A delivery as its consumer saw it.
 #[derive(Clone)]
 pub(super) struct Observation {
+    /// The message's index in the scenario, or `None` if the body matches no planned message.
     pub(super) message: Option<usize>,
     pub(super) delivery: Delivery,
     pub(super) action: Option<Action>,
     pub(super) is_confirmed: bool,
 }
 
-/// What the comparison found.
+/// The result of comparing the message history with the observed deliveries.
 #[derive(Default)]
 struct Comparison {
+    /// The number of observed deliveries that were found as attempts in the message history.
     attempts: u64,
+    /// Descriptions of what the message history lacks. The checker decides whether a gap is allowed.
     gaps: Vec<String>,
     contradiction: Option<String>,
 }
 
-/// Reads the history of an idle main queue, and records how it compares.
+/// Reads the message history of the main queue, which must be idle, and records the result of the comparison.
 pub(super) async fn compare<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
     let mut comparison = Comparison::default();
     let mut by_id: BTreeMap<String, Vec<Observation>> = BTreeMap::new();
     for observed in context.observations() {
-        // Webhook IDs may have a prefix.
+        // The ID of a webhook delivery may have a prefix.
         let number = observed.delivery.id.rsplit('_').next().unwrap_or_default();
         by_id
             .entry(format!("msg_{number}"))
@@ -107,7 +110,7 @@ fn compare_timeline<P: Environment>(
     {
         return Err("an acknowledged message is not done");
     }
-    // Consumers have gone on since `seen` was taken.
+    // Consumers have kept running since `observed` was copied, so read the observations again.
     let mut latest = context.observations().into_iter();
     if is_done && !latest.any(|entry| entry.message == Some(index) && is_ack(&entry)) {
         return Err("a message is done that no consumer acknowledged");
@@ -141,8 +144,8 @@ fn compare_timeline<P: Environment>(
     Ok(())
 }
 
-/// Whether a beanstalkd worker lost its reservation, and the message was deleted while nobody held it. The protocol has
-/// no leases, so that worker's `delete` cannot be told from an operator's.
+/// Whether a beanstalkd worker lost its reservation, and the message was then deleted. The protocol has no lease IDs,
+/// so that worker's `delete` is indistinguishable from an operator's.
 fn is_late_delete(timeline: &Value) -> bool {
     let mut attempts = timeline["attempts"].as_array().into_iter().flatten();
     timeline["message"]["finished"]["outcome"] == "deleted"
@@ -174,7 +177,8 @@ fn compare_attempt(attempt: &Value, observed: &Observation) -> Result<(), &'stat
         (Some(Action::Fail), _) => outcome == "failed",
         (Some(Action::Reject), _) => outcome == "rejected",
         (Some(Action::Release), _) => outcome == "released",
-        // An acknowledgement also counts after its delivery has ended.
+        // No other case is a contradiction. For example, an acknowledgement can be confirmed after its attempt has
+        // timed out.
         _ => true,
     };
     is_possible
@@ -182,7 +186,8 @@ fn compare_attempt(attempt: &Value, observed: &Observation) -> Result<(), &'stat
         .ok_or("an attempt has another outcome")
 }
 
-/// A search must find as many finished messages as the queue has counted.
+/// Compares the finished messages that a search finds with the queue's counters. Finding more is a contradiction, and
+/// finding fewer is a gap.
 async fn compare_search<P: Environment>(
     context: &ScenarioContext<P>,
     comparison: &mut Comparison,

@@ -24,11 +24,11 @@ pub(super) struct Request {
 pub(super) struct Response {
     pub(super) status: u16,
     pub(super) body: Value,
-    /// An earlier try has an unknown outcome and may still take effect.
+    /// An earlier attempt of this request had an unknown outcome, and may still take effect.
     pub(super) retried: bool,
 }
 
-/// A request or a response as it was read.
+/// The head and body of an HTTP request or response that was read from a stream.
 pub(super) struct HttpMessage {
     head: String,
     pub(super) body: Vec<u8>,
@@ -43,12 +43,12 @@ impl Request {
         }
     }
 
-    /// A request to a queue's URL, followed by `rest`.
+    /// Creates a request to the queue's path, followed by `suffix`.
     pub(super) fn queue(method: &str, queue: &str, suffix: &str) -> Self {
         Self::new(method, &format!("queues/{queue}{suffix}"))
     }
 
-    /// A request of the SQS protocol. The ports of the workload need no signature.
+    /// Creates an SQS request. It is unsigned, because the nodes of the workload require no authentication.
     pub(super) fn sqs(action: &str) -> Self {
         let request = Self {
             method_and_path: "POST /".to_owned(),
@@ -67,7 +67,8 @@ impl Request {
         self
     }
 
-    /// Sends it and waits for the response without a time limit. `NotConnected` means that nothing was sent.
+    /// Sends the request on a new connection and waits for the response without a time limit. The error `NotConnected`
+    /// means that nothing was sent.
     pub(super) async fn send<P: Environment>(
         &self,
         environment: &P,
@@ -132,7 +133,7 @@ impl HttpMessage {
     }
 }
 
-/// The `messages` of a response.
+/// Returns the `messages` array of a response body, or an empty slice.
 pub(super) fn messages(body: &Value) -> &[Value] {
     body["messages"].as_array().map_or(&[], Vec::as_slice)
 }

@@ -1,4 +1,5 @@
-//! Checks that a partly refused batch keeps the order of its keys.
+//! Checks that a partly refused batch preserves the order within a key: after one message is refused, later ones with
+//! its key are too.
 
 use serde_json::{Value, json};
 use trellis_checker::history::managed::Event;
@@ -9,7 +10,7 @@ pub(super) fn settings() -> Value {
     json!({"max_bytes": 20, "per_key": {"ordered": true}})
 }
 
-/// `queue` is empty, has these [`settings`] and no other clients.
+/// Runs the check. `queue` must be empty, have these [`settings`], and have no other clients.
 pub(super) async fn run<P: Environment>(
     context: &ScenarioContext<P>,
     queue: &str,

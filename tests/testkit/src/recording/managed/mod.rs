@@ -1,4 +1,8 @@
-//! Plays the checker's managed workload over the HTTP API, SQS, WebSockets and the beanstalkd protocol.
+//! Runs the checker's workload for managed queues over the HTTP API, SQS, WebSockets and the beanstalkd protocol.
+//!
+//! The workload is a seeded sequence of *scenarios*, several of which run concurrently. Each creates its own queues,
+//! sends and consumes messages, audits what remains, and deletes the queues. Its clients record what they observe as
+//! events in the history, and the checker verifies them after the run.
 
 mod callers;
 mod context;
@@ -36,13 +40,13 @@ pub use receiver::{Endpoint, Responder, Webhook, WebhookResponse};
 /// How long the running scenarios may take to complete after the last fault.
 pub const COMPLETION_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The managed clients of a run.
+/// Starts the managed scenarios of a run, and keeps a fixed number of them running.
 #[derive(Debug)]
 pub struct Load {
     seed: u64,
     groups: usize,
     concurrency: u32,
-    /// The nodes that have an HTTP API are those with a lower number.
+    /// The number of nodes that have an HTTP API. They are the first ones in the run's list.
     nodes: usize,
     level: AtomicU32,
     next_scenario: AtomicU32,
@@ -50,7 +54,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// The load that `header` describes, on the first `nodes` nodes of a cluster at this feature level.
+    /// Creates the load that `header` describes, for the first `nodes` nodes of a cluster at feature level `level`.
     pub fn new(header: &Header, nodes: usize, level: u32) -> Arc<Self> {
         Arc::new(Self {
             seed: header.seed,
@@ -63,22 +67,24 @@ impl Load {
         })
     }
 
-    /// Scenarios that begin from now on are checked by the rules of this feature level.
+    /// Reports that the cluster has reached this feature level. Scenarios that start from now on use its features and
+    /// are checked by its rules.
     pub fn raise_level(&self, level: u32) {
         self.level.fetch_max(level, Ordering::Relaxed);
     }
 
-    /// How many scenarios have begun.
+    /// Returns the number of scenarios that have started.
     pub fn started_count(&self) -> u32 {
         self.next_scenario.load(Ordering::Relaxed)
     }
 
-    /// Begins no further scenario.
+    /// Stops starting new scenarios. Those that are running continue.
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Plays scenarios until the load is stopped and all of them are complete.
+    /// Runs scenarios until the load is stopped and all of them are complete. Returns at once if the run has no managed
+    /// load.
     pub async fn run<P: Environment>(self: Arc<Self>, shared: Arc<RunContext<P>>) {
         let mut running = JoinSet::new();
         loop {

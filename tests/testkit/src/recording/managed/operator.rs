@@ -26,7 +26,8 @@ use super::{
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// How long consumers get to produce dead letters before a redrive.
 const REDRIVE_DELAY: Duration = Duration::from_millis(1_500);
-/// Batches of 100 delayed messages that make a deletion take several log entries.
+/// The number of batches of 100 delayed messages that are added to a queue so that its deletion takes several log
+/// entries.
 const BALLAST_BATCHES: usize = 3;
 
 struct Operator<'a, P> {
@@ -34,13 +35,15 @@ struct Operator<'a, P> {
     queue: &'a str,
     /// Workers and receivers, cancelled when the scenario ends.
     tasks: JoinSet<()>,
-    /// The queues besides the main one.
+    /// The queues other than the main one that are deleted at the end of the scenario.
     auxiliary_queues: Vec<String>,
-    /// A late duplicate of the first consumer request could undo a replacement.
+    /// The latest request that set a webhook consumer was retried. A late duplicate of it could undo a replacement of
+    /// the consumer.
     consumer_request_retried: bool,
 }
 
-/// Plays the scenario. An error describes a response that the API does not allow.
+/// Runs the scenario. An error describes a response that the API does not allow, or a webhook receiver that could not
+/// start.
 pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Result<(), String> {
     let scenario = &context.scenario;
     let mut operator = Operator {
@@ -207,7 +210,8 @@ impl<P: Environment> Operator<'_, P> {
             ),
             Operation::Delete => {
                 let ballast = json!({"messages": vec![json!({"body": 0, "delay_s": 43_200}); 100]});
-                // Not always, because the final state of each node is read id by id.
+                // Only every third scenario adds these messages, because each ID costs a request when a node's final
+                // state is read.
                 let batches = if context.number.is_multiple_of(3) {
                     BALLAST_BATCHES
                 } else {
@@ -252,7 +256,8 @@ impl<P: Environment> Operator<'_, P> {
         Ok(())
     }
 
-    /// Empties the source queue. Returns its messages if one action moved all of them.
+    /// Moves all messages of the source queue into the main queue. Returns them with their attempt counts if it is
+    /// certain that one action moved them all, and otherwise an empty list.
     async fn move_source(&mut self) -> Result<Vec<(usize, u32)>, String> {
         let context = self.context;
         let source = context.name("source");
@@ -358,7 +363,7 @@ impl<P: Environment> Operator<'_, P> {
             .await
     }
 
-    /// The messages in these states, each with its attempts.
+    /// Lists the queue's messages in `states`, each as its index in the scenario and its attempt count.
     async fn list(&self, queue: &str, states: &[&str]) -> Result<Vec<(usize, u32)>, String> {
         let mut found = Vec::new();
         for state in states {
@@ -383,7 +388,7 @@ impl<P: Environment> Operator<'_, P> {
         Ok(found)
     }
 
-    /// A queue's counters, and whether it has no messages except buried ones.
+    /// Returns a queue's counters, and whether it has no messages except buried ones.
     async fn counters(&self, queue: &str) -> Result<(Counters, bool), String> {
         let mut stats = self.context.get(queue, "/stats").await?;
         stats["totals"]["backlog"] = stats["backlog"].clone();
@@ -393,7 +398,8 @@ impl<P: Environment> Operator<'_, P> {
         Ok((counters, stats["backlog"] == stats["queue"]["buried"]))
     }
 
-    /// Waits until the main queue is idle. Returns false if the circuit breaker may keep the rest waiting indefinitely.
+    /// Waits until the scenario's schedules have run and the main queue is idle. Returns false instead if the circuit
+    /// breaker may keep the remaining messages waiting indefinitely.
     async fn wait_until_idle(&self) -> Result<bool, String> {
         let context = self.context;
         let plans = &context.scenario.messages;
@@ -431,7 +437,7 @@ impl<P: Environment> Operator<'_, P> {
     async fn audit(&self) -> Result<(), String> {
         let context = self.context;
         if context.scenario.exhausted == Exhausted::DeadLetter && context.level >= 3 {
-            // The audit shows whether the refusal left the dead letters alone.
+            // This deletion must be refused. The audit below shows whether it removed any dead letters.
             let response = context
                 .send_retrying(&self.delete_request(&context.name("dead")).await?)
                 .await;
@@ -469,7 +475,8 @@ impl<P: Environment> Operator<'_, P> {
         loop {
             if !started {
                 let response = context.send_once(&self.delete_request(queue).await?).await;
-                // A late duplicate has created the main queue again, and it refers to this one.
+                // `in_use` means that a late duplicate request has recreated the main queue, which refers to this one.
+                // Give up in that case.
                 if response.is_some_and(|response| response.body["code"] == "in_use") {
                     return Ok(());
                 }
@@ -482,7 +489,7 @@ impl<P: Environment> Operator<'_, P> {
                 });
                 return Ok(());
             }
-            // From level 3, the cluster must finish a deletion that has begun without a further request.
+            // From feature level 3, the cluster must finish a deletion that has started without a further request.
             started = context.level >= 3
                 && queue == self.queue
                 && stats["queue"]["settings"]["closed"] == true;

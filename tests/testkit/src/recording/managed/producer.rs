@@ -21,7 +21,7 @@ use super::{
 };
 use crate::recording::connection::Connection;
 
-/// How far ahead a schedule is set.
+/// How far in the future a one-time schedule fires.
 const SCHEDULE_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) async fn send<P: Environment>(
@@ -50,7 +50,7 @@ pub(super) async fn send<P: Environment>(
             Route::Source => post(&context.name("source")).await.map(|_| true)?,
             Route::Import | Route::ImportDead => import(context, message).await.map(|()| true)?,
             Route::Put => put(context, message).await.is_some(),
-            // Nodes of earlier releases ignore the key of a manual run.
+            // Nodes of earlier releases ignore the idempotency key of a manual run.
             Route::Schedule if context.level >= 3 && message % 2 == 1 => {
                 run_schedule(context, message, &body).await.map(|()| true)?
             }
@@ -134,7 +134,8 @@ async fn schedule<P: Environment>(
     (context.send_once(&request.json(&payload)).await?.status < 300).then_some(())
 }
 
-/// Runs a paused schedule by hand, and repeats that request.
+/// Creates a paused schedule and triggers it manually, twice with the same idempotency key. Both requests must return
+/// the same message ID.
 async fn run_schedule<P: Environment>(
     context: &ScenarioContext<P>,
     message: usize,
@@ -151,7 +152,7 @@ async fn run_schedule<P: Environment>(
         .await
 }
 
-/// Whether every schedule of the scenario has sent its message.
+/// Whether each of the scenario's schedules has sent its message or does not exist.
 pub(super) async fn schedules_ran<P: Environment>(context: &ScenarioContext<P>) -> bool {
     for (message, plan) in context.scenario.messages.iter().enumerate() {
         if plan.route == Route::Schedule {

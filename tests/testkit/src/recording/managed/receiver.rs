@@ -1,4 +1,5 @@
-//! The webhook receiver of a scenario.
+//! The webhook receiver of a scenario. It responds to each delivery as the scenario plans, and simulates outages and
+//! limited capacity.
 
 use std::{
     io,
@@ -34,32 +35,32 @@ pub struct Webhook {
     pub attempt: Option<u32>,
     /// The custom header `x-queue`, or an empty string.
     pub custom_header: String,
-    /// The body.
+    /// The request body.
     pub body: Vec<u8>,
 }
 
-/// A status code and an optional header.
+/// A status code and an optional header, as a name and a value.
 pub type WebhookResponse = (u16, Option<(&'static str, &'static str)>);
 
 /// Responds to webhook requests.
 pub type Responder =
     Arc<dyn Fn(Webhook) -> Pin<Box<dyn Future<Output = WebhookResponse> + Send>> + Send + Sync>;
 
-/// A reserved URL.
+/// A URL that is reserved for a webhook receiver, and the future that serves it.
 pub struct Endpoint {
-    /// The URL.
+    /// The URL to configure as the webhook.
     pub url: String,
-    /// Serves it. The URL is unreachable until this is first polled.
+    /// Serves requests to the URL, which is unreachable until this future is first polled.
     pub serve: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
-/// The value of the header `x-queue` and the ID prefix, if the scenario's webhooks have them.
+/// Returns the value of the `x-queue` header and the ID prefix, if the scenario configures its webhooks with them.
 pub(super) fn options<P>(context: &ScenarioContext<P>) -> Option<(&str, &'static str)> {
     (context.level >= 3 && context.number.is_multiple_of(2))
         .then_some((context.scenario.queue.as_str(), "test-"))
 }
 
-/// Starts a receiver among `tasks` and returns its URL.
+/// Spawns a receiver in `tasks` and returns its URL.
 pub(super) fn start<P: Environment>(
     context: &Arc<ScenarioContext<P>>,
     consumer: Consumer,
@@ -132,7 +133,8 @@ pub(super) fn start<P: Environment>(
     Ok(url)
 }
 
-/// An endpoint on a real socket. A socket that is bound but not listening refuses connections.
+/// Creates an endpoint on a real socket. The socket is bound at once, but refuses connections until `serve` starts
+/// listening.
 pub(in crate::recording) fn listen(address: Ipv4Addr, handler: Responder) -> io::Result<Endpoint> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((address, 0).into())?;

@@ -1,7 +1,10 @@
-//! An SQS client with a FIFO queue and a dead-letter queue. It covers the state that only SQS creates: trailers, runs of
-//! one key, delays that keep a key's order, full deduplication windows and move tasks.
+//! An SQS client with a FIFO queue and a dead-letter queue.
 //!
-//! A request that timed out may still arrive later, so the checks allow for a receive whose response nobody sees.
+//! It covers the state that only SQS creates: metadata stored after a body (*trailers*, design 16.8), several messages
+//! of one group in flight, delays that preserve a group's order, deduplication that outlasts dead-lettering, and move
+//! tasks.
+//!
+//! A request that timed out may still arrive later, so the checks allow for a receive whose response no client sees.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,9 +22,9 @@ use super::{
 use crate::recording::connection::Connection;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// Even and odd messages form two groups.
+/// The number of messages in the ordering check. The even and the odd ones form two message groups.
 const ORDERED_MESSAGES: u64 = 6;
-/// The message that becomes a dead letter.
+/// The number of the message that becomes a dead letter.
 const POISON_MESSAGE: u64 = ORDERED_MESSAGES;
 const RECEIVE_COUNT_MAX: u64 = 2;
 
@@ -31,7 +34,7 @@ struct Client<'a, P> {
     dead_letter_queue: String,
 }
 
-/// Plays in every fourth scenario. An error describes a response that the protocol does not allow.
+/// Runs in every fourth scenario, from feature level 3. An error describes a response that the protocol does not allow.
 pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
     if context.level < 3 || context.number % 4 != 1 {
         return Ok(());
@@ -70,7 +73,8 @@ fn number(value: &Value) -> Option<u64> {
 }
 
 impl<P: Environment> Client<'_, P> {
-    /// Repeats a request until it succeeds, or is refused with the error type `allowed`.
+    /// Retries a request until it gets a definite response other than throttling. Fails unless that is a success or has
+    /// the error type `allowed_error`.
     async fn call(
         &self,
         action: &str,
@@ -86,7 +90,7 @@ impl<P: Environment> Client<'_, P> {
                 .as_str()
                 .and_then(|error_type| error_type.split_once('#'))
             {
-                // Memory is short for a while.
+                // The cluster is temporarily short of memory.
                 Some((_, "RequestThrottled")) => sleep(POLL_INTERVAL).await,
                 Some((_, kind)) if kind == allowed_error => return Ok(response.body),
                 _ if response.status == 200 => return Ok(response.body),
@@ -123,7 +127,7 @@ impl<P: Environment> Client<'_, P> {
             .ok_or_else(|| format!("invalid counts: {found}"))
     }
 
-    /// Returns the sequence number.
+    /// Sends the message with this number and returns its `SequenceNumber`.
     async fn send(&self, message: u64) -> Result<Value, String> {
         let payload = json!({
             "QueueUrl": self.queue,
@@ -144,7 +148,8 @@ impl<P: Environment> Client<'_, P> {
         }
     }
 
-    /// The first message of each group is delayed, and the others are not.
+    /// Creates both queues and sends each ordered message twice, to check deduplication. The first message of each
+    /// group is delayed, and the others are not.
     async fn send_ordered(&self) -> Result<(), String> {
         for queue in [&self.dead_letter_queue, &self.queue] {
             let attributes =
@@ -166,7 +171,7 @@ impl<P: Environment> Client<'_, P> {
         Ok(())
     }
 
-    /// Returns the messages with their numbers.
+    /// Calls `ReceiveMessage`, verifies the attributes of the messages, and returns each with its number.
     async fn receive(&self, visibility: u32) -> Result<Vec<(u64, Value)>, String> {
         let payload = json!({
             "QueueUrl": self.queue,
@@ -213,7 +218,7 @@ impl<P: Environment> Client<'_, P> {
                     json!({"Id": number.to_string(), "ReceiptHandle": message["ReceiptHandle"]}),
                 );
             }
-            // An entry fails if the cluster was restored meanwhile, and its message then returns.
+            // An entry fails if the cluster was restored meanwhile. Its message is then delivered again.
             if !entries.is_empty() {
                 self.call(
                     "DeleteMessageBatch",
@@ -229,7 +234,7 @@ impl<P: Environment> Client<'_, P> {
         }
     }
 
-    /// Lets a message die, and returns it with a move task.
+    /// Receives a message until it becomes a dead letter, and moves it back with a move task.
     async fn redrive(&self) -> Result<(), String> {
         self.set_max_receive_count(RECEIVE_COUNT_MAX).await?;
         let sequence_number = self.send(POISON_MESSAGE).await?;
@@ -247,7 +252,7 @@ impl<P: Environment> Client<'_, P> {
             .await?;
         self.set_max_receive_count(1_000).await?;
         let source = json!({"SourceArn": arn(&self.dead_letter_queue)});
-        // An earlier try may have started it.
+        // `UnsupportedOperation` is allowed, because an earlier attempt of this request may have started the task.
         self.call(
             "StartMessageMoveTask",
             source.clone(),
@@ -275,7 +280,7 @@ impl<P: Environment> Client<'_, P> {
         }
     }
 
-    /// A beanstalkd worker must get the body without its trailer.
+    /// Checks that a beanstalkd worker gets the body of the redriven message without its trailer.
     async fn reserve_poison(&self) -> Result<(), String> {
         let reserve = async || {
             let mut connection =

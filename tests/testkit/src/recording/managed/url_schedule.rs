@@ -25,7 +25,8 @@ const CHANGES: u32 = 24;
 const CHANGES_PER_RUN: u32 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The body and the URL of each message's first delivery, by message ID. Both are numbered by their change.
+/// Maps a message ID to the body and the URL of its first delivery. Both are given as the number of the change that set
+/// them.
 type Deliveries = Arc<Mutex<BTreeMap<String, (Option<u32>, u32)>>>;
 
 struct Schedule<'a, P> {
@@ -35,12 +36,13 @@ struct Schedule<'a, P> {
     queue: String,
     urls: Vec<String>,
     deliveries: Deliveries,
-    /// Cancelled when the schedule is dropped.
+    /// The receiver tasks, one per change. Dropping the set cancels them.
     receivers: JoinSet<()>,
 }
 
 pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
-    // Earlier releases do not make these changes atomically.
+    // Releases below feature level 3 do not make these changes atomically. From that level, every fourth scenario runs
+    // the check.
     if context.level < 3 || context.number % 4 != 1 {
         return Ok(());
     }
@@ -74,7 +76,7 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
 }
 
 impl<P: Environment> Schedule<'_, P> {
-    /// Starts the receiver of a change and returns the request that makes the change.
+    /// Starts a receiver with a new URL for `change`, and returns the request that sets this URL and the matching body.
     fn prepare_change(&mut self, change: u32) -> Result<Request, String> {
         let deliveries = self.deliveries.clone();
         let handler: Responder = Arc::new(move |webhook| {
@@ -91,14 +93,15 @@ impl<P: Environment> Schedule<'_, P> {
         Ok(Request::new("PUT", &self.path).json(&payload))
     }
 
-    /// The change whose body the schedule has now.
+    /// Returns the number of the change whose body the schedule currently has.
     async fn stored_change(&self) -> Result<u32, String> {
         let request = Request::new("GET", &self.path);
         let schedule = self.context.expect_ok(request, &[]).await?.body;
         number(&schedule["body"]).ok_or_else(|| format!("a schedule has a wrong body: {schedule}"))
     }
 
-    /// The scheduler must complete an interrupted change without a further request.
+    /// Waits until the URL of the schedule's queue matches the stored body. The scheduler must complete an interrupted
+    /// change without a further request.
     async fn wait_for_url(&self) -> Result<(), String> {
         loop {
             let expected = self.urls.get(self.stored_change().await? as usize);

@@ -1,7 +1,9 @@
+//! Tests that a crash during a write leaves either all of that write or none of it.
+
 use super::*;
 
-/// A log with some groups, then the groups of `last`, of which the disk writes any sectors: what
-/// was before is there, and of the last write all or nothing.
+/// Reverts every subset of the sectors that changed between two images. The log must then have its old contents, or its
+/// new ones if no sector was reverted.
 fn check_all_torn_variants(
     before: &DiskImage,
     after: &DiskImage,
@@ -22,7 +24,7 @@ fn check_all_torn_variants(
             contents_before
         };
         assert_eq!(dir.contents(), *expected, "without {lost:?}");
-        // It goes on from there, twice over.
+        // The recovered log must accept further writes, across two more restarts.
         let mut expected = expected.clone();
         for round in 0..2 {
             let log = dir.open();
@@ -39,7 +41,7 @@ fn check_all_torn_variants(
     }
 }
 
-/// Faults 31, 32.
+/// Faults 31 and 32.
 #[test]
 fn the_last_write_is_atomic() {
     let dir = LogDir::new();
@@ -85,7 +87,7 @@ fn the_first_write_to_a_new_segment_is_atomic() {
     );
 }
 
-/// Where the disk did not write there is something that was whole once.
+/// In a reused segment, an unwritten sector contains valid data of an old write instead of zeros.
 #[test]
 fn a_write_to_a_reused_segment_is_atomic() {
     for purge_interval in [1, 3, 8, 20] {
@@ -121,7 +123,7 @@ fn the_first_write_to_a_new_log_is_atomic() {
     );
 }
 
-/// Two attempts at the same group never make one whole.
+/// Two attempts have the same write number and position, and together they cover all sectors.
 #[test]
 fn two_torn_writes_do_not_combine_into_a_complete_one() {
     let dir = LogDir::new();
@@ -133,14 +135,14 @@ fn two_torn_writes_do_not_combine_into_a_complete_one() {
     let sectors = changed_sectors(&before, &after);
     assert_eq!(sectors.len(), 3);
     drop(log);
-    // The first attempt: all but its first sector.
+    // The first attempt stores all sectors except the first.
     let torn = revert_sectors(&before, &after, &sectors[..1]);
     let dir = LogDir::from_image(&torn);
     let log = dir.open();
     let before = dir.segment_files();
     put(&log, 1, &[b'2'; 1_300]);
     let after = dir.segment_files();
-    // The second one: nothing but its first sector.
+    // The second attempt stores only the first sector.
     let mixed = revert_sectors(&before, &after, &sectors[1..]);
     let found_headers: Vec<_> = sector_headers(&mixed)
         .into_iter()
@@ -157,7 +159,7 @@ fn two_torn_writes_do_not_combine_into_a_complete_one() {
     assert_eq!(LogDir::from_image(&mixed).contents(), expected);
 }
 
-/// A kill while a file is being made, and one before its spare is.
+/// The process was killed while it created a segment, and left no spare.
 #[test]
 fn a_partly_created_segment_is_removed() {
     let dir = LogDir::new();
@@ -183,8 +185,8 @@ fn a_partly_created_segment_is_removed() {
     assert_eq!(dir.contents().frames.len(), expected.frames.len() + 20);
 }
 
-/// Of what a failed sync dropped, the page cache may show everything until it is under pressure.
-/// A start makes sure that what it has read is on the disk.
+/// After a failed sync, the page cache may still return data that is not on disk. Opening the log must make what it has
+/// read durable.
 #[test]
 fn opening_the_log_rewrites_the_last_write() {
     let dir = LogDir::new();
@@ -203,7 +205,7 @@ fn opening_the_log_rewrites_the_last_write() {
     );
 }
 
-/// Clocks of files are coarse.
+/// Repeats `action` until the file's modification time advances, because file timestamps are coarse.
 fn repeat_until_modified(path: &Path, before: std::time::SystemTime, action: impl Fn()) {
     for _ in 0..1_000 {
         action();

@@ -1,7 +1,10 @@
+//! Tests that damage to the log's files is detected, and is not mistaken for a torn write.
+
 use super::super::active;
 use super::*;
 
-/// Some segments with groups of one sector and of three, none of which is a spare.
+/// Returns a log that spans several segments, with writes of one and of three sectors, together with its image and
+/// contents.
 fn filled_log() -> (LogDir, DiskImage, LogContents) {
     let dir = LogDir::new();
     let log = dir.open();
@@ -13,7 +16,7 @@ fn filled_log() -> (LogDir, DiskImage, LogContents) {
     (dir, image, expected)
 }
 
-/// Fault 33: none of the bits that say where a sector belongs can make it look unwritten.
+/// Fault 33: no flipped bit in a header can make a sector look unwritten.
 #[test]
 fn every_flipped_bit_of_a_sector_header_is_rejected() {
     let (_dir, image, _) = filled_log();
@@ -49,8 +52,8 @@ fn a_flipped_bit_is_rejected_even_in_obsolete_sectors() {
     }
 }
 
-/// Fault 33: a disk that said that it had written, and had not. Only of the very last group this
-/// looks as a crash does.
+/// Fault 33: the disk acknowledged a write that it did not perform. Only for the last write is that indistinguishable
+/// from a crash.
 #[test]
 fn a_lost_sector_before_the_last_write_is_rejected() {
     let (_dir, image, original) = filled_log();
@@ -74,7 +77,7 @@ fn a_lost_sector_before_the_last_write_is_rejected() {
             );
         }
     }
-    // A group that is missing as a whole is one as well.
+    // A write that is missing completely is detected too.
     for write_number in 1..last {
         let lost: Vec<_> = headers
             .iter()
@@ -89,7 +92,7 @@ fn a_lost_sector_before_the_last_write_is_rejected() {
     }
 }
 
-/// Fault 36: the sectors are sound, and somewhere else.
+/// Fault 36: the sector is valid, but at the wrong position.
 #[test]
 fn a_misdirected_write_is_rejected() {
     let dir = LogDir::new();
@@ -129,7 +132,7 @@ fn a_file_that_is_missing_is_noticed() {
         damaged.remove(path);
         assert!(is_rejected(&damaged), "without {path:?}");
     }
-    // And so is one that is there twice.
+    // A duplicated segment is rejected too.
     for (_, path) in &live {
         let mut damaged = image.clone();
         damaged.insert("00000099.segment".into(), image[path].clone());
@@ -141,7 +144,7 @@ fn a_file_that_is_missing_is_noticed() {
 fn a_file_that_was_cut_off_is_noticed() {
     let (dir, segments, _) = filled_log();
     let image = dir.all_files();
-    // Cuts at every sector that is in use, and within it.
+    // Truncate the file at and within every sector that is in use.
     for (path, sector, _) in sector_headers(&segments) {
         for len in [0, 1, 511].map(|more| sector * SECTOR_BYTES + more) {
             let mut damaged = image.clone();
@@ -181,7 +184,7 @@ fn a_damaged_active_file_is_rejected() {
     }
 }
 
-/// The process may end before it updates the record, and an earlier release never does.
+/// The process may end before it updates `ACTIVE`, and earlier releases never update it.
 #[test]
 fn an_outdated_active_file_is_accepted() {
     let dir = LogDir::new();
@@ -221,7 +224,7 @@ fn a_truncated_segment_is_rejected_without_an_active_file() {
     }
 }
 
-/// It is checked again when it is read.
+/// Sectors are verified on every read, not only at startup.
 #[test]
 fn a_read_detects_damage_that_occurs_after_opening() {
     let (dir, image, _) = filled_log();
@@ -235,7 +238,7 @@ fn a_read_detects_damage_that_occurs_after_opening() {
         let error = log.read(0..u64::MAX, usize::MAX).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{header:?}");
 
-        // Or something older lies there again, with a good checksum.
+        // A sector that has reverted to zeros has no wrong checksum, but must be detected too.
         bytes[sector * SECTOR_BYTES..(sector + 1) * SECTOR_BYTES].fill(0);
         fs::write(&path, &bytes).unwrap();
         assert!(log.read(0..u64::MAX, usize::MAX).is_err(), "{header:?}");

@@ -1,8 +1,10 @@
+//! A property test that compares the log with an in-memory model, across kills and power failures.
+
 use proptest::prelude::*;
 
 use super::*;
 
-/// What a log is asked, without its numbers: these are drawn so that they fit.
+/// A random operation. Its indexes are chosen when it is applied, so that they are valid for the current log.
 #[derive(Clone, Debug)]
 enum ModelOp {
     Put {
@@ -15,7 +17,7 @@ enum ModelOp {
     Purge {
         up_to: prop::sample::Index,
     },
-    /// Purges beyond the end, as a snapshot does.
+    /// Purges all frames and skips `by` indexes, as installing a snapshot does.
     PurgeBeyondEnd {
         by: u8,
     },
@@ -25,13 +27,13 @@ enum ModelOp {
     },
 }
 
-/// What becomes of one write.
+/// What happens during or directly after a write.
 #[derive(Clone, Debug)]
 enum WriteOutcome {
     Completed,
-    /// The process is killed behind it and starts again.
+    /// The process is killed after the write, and restarts.
     Killed,
-    /// The power goes: of its sectors those are lost.
+    /// The power fails during the write. The sectors whose flag is true are lost.
     PowerFailure(Vec<bool>),
 }
 
@@ -53,7 +55,7 @@ fn write_strategy() -> impl Strategy<Value = (Vec<ModelOp>, WriteOutcome)> {
     (prop::collection::vec(op, 1..4), outcome)
 }
 
-/// A log that cannot be wrong.
+/// The reference model of a log.
 #[derive(Clone, Default)]
 struct Model {
     contents: LogContents,
@@ -61,7 +63,7 @@ struct Model {
     op_count: u64,
 }
 
-/// A step that owns what it says.
+/// A [`LogOp`] that owns its data.
 enum OwnedLogOp {
     Put(u64, Vec<u8>),
     Remove(u64, u64),
@@ -78,7 +80,7 @@ impl Model {
             .unwrap_or(self.end)
     }
 
-    /// Does what is asked and says which steps that is.
+    /// Applies `op` to the model, and returns the operations that do the same to the real log.
     fn apply(&mut self, op: &ModelOp) -> Vec<OwnedLogOp> {
         self.op_count += 1;
         let (first, end) = (self.first(), self.end);
@@ -154,8 +156,8 @@ fn borrow_ops(owned: &[OwnedLogOp]) -> Vec<LogOp<'_>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever is written and wherever it ends, the log holds what was acknowledged, and of the
-    /// write that was under way all or nothing.
+    /// After any sequence of writes and crashes, the log contains all acknowledged writes, and all or nothing of an
+    /// interrupted one.
     #[test]
     fn the_log_matches_a_reference_model(writes in prop::collection::vec(write_strategy(), 1..60)) {
         let mut dir = LogDir::new().without_syncs();
@@ -189,17 +191,17 @@ proptest! {
     }
 }
 
-/// What a power cut leaves of the last write, and whether that is all of it.
+/// Returns the files as a power failure during the last write leaves them, and whether that write survived completely.
 fn simulate_power_failure(
     before: &DiskImage,
     mut after: DiskImage,
     lost: &[bool],
 ) -> (DiskImage, bool) {
-    // Files are removed only when the write that freed them is on the disk.
+    // A file is deleted only after the write that freed it is synced, so restore the deleted files.
     for (path, bytes) in before {
         after.entry(path.clone()).or_insert_with(|| bytes.clone());
     }
-    // A file of its own has a name only when it is whole.
+    // An oversized file gets its final name only when it is complete, so it is present or absent as a whole.
     let oversized: Vec<_> = after
         .iter()
         .filter(|(path, bytes)| {

@@ -1,3 +1,5 @@
+//! Tests of writes, reads, segment reuse and full disks.
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,8 +24,7 @@ fn writes_are_readable_before_and_after_a_restart() {
     assert_eq!(dir.contents(), expected);
 }
 
-/// Promise P1 hangs on this line alone, and a file that was written looks like one that was synced
-/// until the power goes.
+/// P1 depends on this sync. Without a power failure, a missing sync is visible only in the counter.
 #[test]
 fn every_write_is_synced_before_it_returns() {
     let dir = LogDir::new();
@@ -57,7 +58,7 @@ fn a_read_is_bounded_and_starts_at_the_first_stored_frame() {
     );
 }
 
-/// A write of 60 MB is one group all the same.
+/// Even a very large write must be atomic, so it is never split across segments.
 #[test]
 fn a_write_larger_than_a_segment_has_a_file_of_its_own() {
     let dir = LogDir::new();
@@ -73,7 +74,7 @@ fn a_write_larger_than_a_segment_has_a_file_of_its_own() {
     drop(log);
     assert_eq!(dir.contents(), before);
 
-    // None of those stays when nothing in it counts any more.
+    // The oversized files are deleted once their frames are purged.
     let log = dir.open();
     remove(&log, 0, 12);
     put(&log, 12, b"behind");
@@ -104,7 +105,7 @@ fn eventually<T: std::fmt::Debug>(read: impl Fn() -> T, is_done: impl Fn(&T) -> 
     }
 }
 
-/// What was purged is written over, so that a log that is as long as ever makes no new files.
+/// A log of constant length overwrites its purged segments instead of creating new files.
 #[test]
 fn purged_segments_are_reused() {
     let dir = LogDir::new();
@@ -139,7 +140,7 @@ fn purged_segments_are_reused() {
     assert_eq!(dir.contents(), before);
 }
 
-/// Those that come again and again take as many spares as a purge frees, and no more are kept.
+/// A steady workload reuses the segments that each purge frees. When it shrinks, the surplus is deleted.
 #[test]
 fn as_many_spares_are_kept_as_are_used_between_two_purges() {
     let dir = LogDir::new();
@@ -164,7 +165,7 @@ fn as_many_spares_are_kept_as_are_used_between_two_purges() {
         dir.segment_files().len() <= files + 1,
         "no new file was created"
     );
-    // It has become quiet.
+    // The workload shrinks.
     round(10);
     assert!(round(10) < 10);
     eventually(|| dir.segment_files().len(), |files| *files < 12);
@@ -231,7 +232,7 @@ fn operations_that_leave_a_gap_or_overwrite_are_rejected() {
     assert_eq!(dir.contents().frames.len(), 3);
 }
 
-/// Whoever reads what is purged meanwhile does not find something else in its place.
+/// A reader of frames that are purged meanwhile must not find new data in their place.
 #[test]
 fn a_segment_is_not_reused_while_it_is_read() {
     let dir = LogDir::new();
@@ -259,7 +260,7 @@ fn a_segment_is_not_reused_while_it_is_read() {
     }
 }
 
-/// A log of a gigabyte must not cost its index in memory.
+/// The index is sparse, so that even a log of a gigabyte needs little memory.
 #[test]
 fn the_index_is_small() {
     let dir = LogDir::new();
@@ -278,11 +279,11 @@ fn the_index_is_small() {
     assert_eq!(log.read(17_777..u64::MAX, 1).unwrap()[0].0, 17_777);
 }
 
-/// The log goes on in what it has; only when it needs a file and has none it fails.
+/// Writes continue in the preallocated segments until those are used up.
 #[test]
 fn a_full_disk_stops_the_log_only_when_it_needs_a_new_segment() {
     let dir = LogDir::new();
-    // Everything that is written to it says that there is no room.
+    // The temporary files become links to `/dev/full`, so creating a segment fails with `ENOSPC`.
     let temp_path = |number: u64| dir.path().join(format!("{number:08}.new"));
     let log = dir.open();
     put(&log, 0, b"x");
@@ -291,7 +292,7 @@ fn a_full_disk_stops_the_log_only_when_it_needs_a_new_segment() {
         std::os::unix::fs::symlink("/dev/full", temp_path(number)).unwrap();
     }
     let mut next = 1;
-    // Into the spare, so that one is to be made.
+    // Write until the log takes the spare, so that the pool tries to create another.
     while log.pool().len() == 1 {
         put(&log, next, b"x");
         next += 1;

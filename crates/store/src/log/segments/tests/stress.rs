@@ -1,4 +1,5 @@
-//! What the others leave out: files that come back, other sizes after a restart, readers meanwhile.
+//! Stress tests with repeated power failures, deleted files that reappear, changing segment sizes and concurrent
+//! readers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -6,18 +7,18 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What is done between two crashes.
+/// What a process does between two power failures.
 #[derive(Clone, Debug)]
 struct ProcessRun {
-    /// Bytes of each frame, and how many frames are held behind it.
+    /// For each write, the size of its frame and the number of earlier frames that a purge in that write keeps.
     writes: Vec<(usize, u64)>,
-    /// A vote behind them.
+    /// The byte that fills the vote, which is stored with the last write.
     vote: u8,
-    /// Sectors of a segment in the next life.
+    /// The number of sectors per segment in the next run.
     sectors: usize,
     /// Which sectors of the last write are lost.
     lost: Vec<bool>,
-    /// Which removed files are there again: nobody syncs a folder for a file that is gone.
+    /// Which deleted files reappear. That can happen because the log does not sync its directory after a deletion.
     reappearing: Vec<bool>,
 }
 
@@ -39,7 +40,7 @@ fn run_strategy() -> impl Strategy<Value = ProcessRun> {
         })
 }
 
-/// The files that were seen and are not there now, as they were last.
+/// Adds the segments that are in `before` but not in `after` to `deleted`, with their last contents.
 fn record_deleted_files(deleted: &mut DiskImage, before: &DiskImage, after: &DiskImage) {
     for (path, bytes) in before {
         let is_segment = path
@@ -54,9 +55,8 @@ fn record_deleted_files(deleted: &mut DiskImage, before: &DiskImage, after: &Dis
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// Fault 31 again and again: each crash tears the last write where the one before may have torn
-    /// the same group, brings back files that were removed, and the next life has another size of
-    /// segments.
+    /// Fault 31, repeatedly. Each power failure may tear a write that the previous one tore too, and may restore
+    /// deleted files. The next run may use another segment size.
     #[test]
     fn the_log_survives_repeated_power_failures(runs in prop::collection::vec(run_strategy(), 1..14)) {
         let mut dir = LogDir::new().without_syncs();
@@ -106,7 +106,7 @@ proptest! {
                 let lost: Vec<_> = lost.filter(|(_, lost)| **lost).map(|(item, _)| item).collect();
                 image = revert_sectors(&before.0, &after, &lost);
                 if !lost.is_empty() {
-                    // A file is removed when the write that frees it is whole on the disk.
+                    // A file is deleted only after the write that freed it is synced, so restore the deleted files.
                     for (path, bytes) in &before.0 {
                         image.entry(path.clone()).or_insert_with(|| bytes.clone());
                     }
@@ -123,8 +123,8 @@ proptest! {
     }
 }
 
-/// Whoever reads while the log is purged, cut off and written over finds each frame that he asks
-/// for, or none; never the bytes of another.
+/// While the log is purged, truncated and overwritten, a read returns either the requested frame or nothing, never
+/// another frame's bytes.
 #[test]
 fn concurrent_readers_get_correct_frames_while_segments_are_reused() {
     let dir = LogDir::new().without_syncs();
