@@ -1,4 +1,4 @@
-//! The files of the crates around the service layer must not import each other in a cycle.
+//! The files of a crate must not import each other in a cycle.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -7,19 +7,11 @@ use super::{
     imports::{self, Graph},
 };
 
-const CRATE_ROOTS: &[&str] = &[
-    "crates/api/src/lib.rs",
-    "crates/cli/src/lib.rs",
-    "crates/sqs/src/lib.rs",
-    "crates/http/src/lib.rs",
-    "crates/service/src/lib.rs",
-];
-
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let roots = tree
         .files
         .iter()
-        .filter(|file| CRATE_ROOTS.contains(&file.path.as_str()));
+        .filter(|file| file.path.ends_with("/src/lib.rs") || file.path.ends_with("/src/main.rs"));
     roots
         .flat_map(|root| match imports::graph(tree, root) {
             Ok(graph) => report_cycles(&graph),

@@ -19,11 +19,11 @@ pub(super) type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
 
 type Path = Vec<String>;
 
-/// Follows the module declarations from `root`, the crate's `lib.rs`.
+/// Follows the module declarations from `root`, the crate's `lib.rs` or `main.rs`.
 pub(super) fn graph<'a>(tree: &'a Tree, root: &'a SourceFile) -> Result<Graph<'a>, Finding> {
     let mut krate = Crate {
         tree,
-        directory: root.path.trim_end_matches("lib.rs"),
+        directory: root.path.trim_end_matches(|c| c != '/'),
         modules: BTreeMap::new(),
     };
     krate.add_file(Path::new(), root)?;
