@@ -205,7 +205,7 @@ impl From<&pb::CensusReply> for Counters {
 }
 
 impl Counters {
-    pub(crate) fn to_census_reply(&self, (using, watching): (u64, u64)) -> pb::CensusReply {
+    pub(crate) fn to_census_reply(self, (using, watching): (u64, u64)) -> pb::CensusReply {
         pb::CensusReply {
             commands: self.commands.to_vec(),
             connections: self.connections,

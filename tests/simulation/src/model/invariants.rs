@@ -134,10 +134,10 @@ impl InvariantChecker {
         for command in commands {
             match command {
                 LeaderCommand::SuspendIncarnation(incarnation) => {
-                    drop(self.suspended.insert(*incarnation))
+                    self.suspended.insert(*incarnation);
                 }
                 LeaderCommand::ResumeIncarnation(incarnation) => {
-                    drop(self.suspended.remove(incarnation))
+                    self.suspended.remove(incarnation);
                 }
                 _ => {}
             }
