@@ -34,10 +34,7 @@ use std::{
 
 use parking_lot::Mutex;
 use trellis_rpc::pb;
-use trellis_types::{
-    NodeId, Timestamp,
-    seeded::{Bug, planted},
-};
+use trellis_types::{NodeId, Timestamp};
 
 use crate::WallClock;
 
@@ -230,10 +227,6 @@ impl ClusterClock {
             .iter()
             .filter_map(|reading| Some((reading.last_ping, reading.cluster_time?)))
             .max();
-        let freshest = match planted(Bug::WallClockOfLeader) {
-            true => Some((last_timestamp, Timestamp(self.reading().wall_ms))),
-            false => freshest,
-        };
         let (start_time, start) = match freshest {
             Some((_, estimate)) => (estimate.max(last_timestamp), ClockStart::Warm),
             None => {

@@ -11,10 +11,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use trellis_types::{
-    NodeId,
-    seeded::{Bug, planted},
-};
+use trellis_types::NodeId;
 
 /// A random number that a node's process generates at startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,10 +28,7 @@ impl BootId {
 
     /// Whether both IDs are known and differ.
     pub fn conflicts_with(self, other: Self) -> bool {
-        self != other
-            && self != Self::UNKNOWN
-            && other != Self::UNKNOWN
-            && !planted(Bug::CopyTakesPart)
+        self != other && self != Self::UNKNOWN && other != Self::UNKNOWN
     }
 }
 

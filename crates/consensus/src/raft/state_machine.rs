@@ -34,10 +34,7 @@ use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::{sync::watch, task::yield_now};
 use trellis_queue::{Change, Command, EntryContent, Key, LeaderCommand, Machine, Outcome, Setting};
 use trellis_rpc::codec::{decode_batch, decode_leader_command};
-use trellis_types::{
-    NodeId,
-    seeded::{Bug, planted},
-};
+use trellis_types::NodeId;
 
 use super::{Entry, LogId, MemberInfo, StoredMembership, TypeConfig};
 use crate::{
@@ -162,7 +159,6 @@ impl StateMachine {
                 self.store.record(position, None, &machine, Vec::new())
             }
             EntryPayload::Membership(membership) => {
-                let members_before = self.membership.members.len();
                 self.membership = Membership {
                     position: Some(position),
                     ..Membership::from(&membership)
@@ -171,10 +167,8 @@ impl StateMachine {
                 self.applied
                     .machine_index
                     .store(position.index, Ordering::Relaxed);
-                let skip_store = planted(Bug::RemovedMemberVotes)
-                    && self.membership.members.len() < members_before;
-                let stored = (!skip_store).then_some(&self.membership);
-                self.store.record(position, stored, &machine, Vec::new())?;
+                self.store
+                    .record(position, Some(&self.membership), &machine, Vec::new())?;
                 observer.on_membership(&self.membership);
                 Ok(())
             }

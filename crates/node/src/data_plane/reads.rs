@@ -14,10 +14,7 @@ use tokio::sync::Semaphore;
 use tracing::debug;
 use trellis_consensus::{BodyStore, Role};
 use trellis_queue::{Machine, TubeView};
-use trellis_types::{
-    JobId, SessionId, Timestamp,
-    seeded::{Bug, planted},
-};
+use trellis_types::{JobId, SessionId, Timestamp};
 
 use super::{
     NodeContext, RunningParts,
@@ -201,13 +198,6 @@ pub(super) async fn read_index(
     context: &NodeContext,
     running: &RunningParts,
 ) -> Result<(u64, Timestamp), String> {
-    if planted(Bug::ReadWithoutIndex) {
-        let applied = *running.consensus.applied().borrow();
-        return Ok((
-            applied,
-            context.clock.estimate_at(crate::now()).unwrap_or_default(),
-        ));
-    }
     let role = *running.consensus.role().borrow();
     match role {
         Role::Leader { .. } => context

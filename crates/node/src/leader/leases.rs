@@ -25,10 +25,7 @@ pub(crate) mod model;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use trellis_types::{
-    IncarnationId, Timestamp,
-    seeded::{Bug, planted},
-};
+use trellis_types::{IncarnationId, Timestamp};
 
 /// How far a reply to a ping extends the lease. It spans several ping intervals, and is half the time after which an
 /// unresponsive node is suspended.
@@ -78,7 +75,7 @@ impl DeliveryLeases {
     /// Extends the lease, unless it is revoked, because the node replied to the ping stamped `ping_time`.
     pub(crate) fn renew(&mut self, incarnation: IncarnationId, ping_time: Timestamp) {
         let lease = self.get_or_insert(incarnation);
-        if !lease.revoked || planted(Bug::LeaseOutlivesItsEnd) {
+        if !lease.revoked {
             let expiry =
                 ping_time.after_ms(u64::try_from(DELIVERY_LEASE.as_millis()).unwrap_or(u64::MAX));
             lease.expiry = lease.expiry.max(expiry);

@@ -14,10 +14,7 @@ use std::{
 };
 
 use trellis_queue::{IncarnationView, LeaderCommand};
-use trellis_types::{
-    IncarnationId,
-    seeded::{Bug, planted},
-};
+use trellis_types::IncarnationId;
 
 pub(crate) const LIVE_AGE_MAX: Duration = Duration::from_millis(1_500);
 /// A check that runs this much later than scheduled means that the leader itself was paused.
@@ -118,7 +115,7 @@ impl LivenessTracker {
     ) -> Vec<LeaderCommand> {
         let was_paused =
             now.saturating_duration_since(self.last_check) > interval + PAUSE_THRESHOLD;
-        if was_paused && !planted(Bug::SleepingLeaderExpires) {
+        if was_paused {
             self.reset(now);
         }
         self.last_check = now;

@@ -23,10 +23,7 @@ use trellis_rpc::{
     codec::encode_leader_command,
     pb::{self, forward_downstream::FromLeader, forward_end::Reason},
 };
-use trellis_types::{
-    IncarnationId, Timestamp,
-    seeded::{Bug, planted},
-};
+use trellis_types::{IncarnationId, Timestamp};
 
 use super::{
     DeliveryLeases, LeaderEvent, LivenessTracker, ProposalBatcher, faults::FaultDetector,
@@ -140,7 +137,7 @@ impl LeaderTask {
             confirmation_in_flight: false,
             streams: BTreeMap::new(),
             proposals: FuturesUnordered::new(),
-            tick_in_flight: planted(Bug::TtrLostAtFailover) && last_timestamp > Timestamp(0),
+            tick_in_flight: false,
             tick_failed_at: None,
             tick_proposed_at: now,
             tick_throttled_until: now,
@@ -219,9 +216,6 @@ impl LeaderTask {
 
     /// The time since the leader sent the latest message that a majority acknowledged.
     fn quorum_age(&self, now: Instant) -> Duration {
-        if planted(Bug::IsolatedLeaderServes) {
-            return Duration::ZERO;
-        }
         self.consensus
             .quorum_ack_age()
             .unwrap_or_else(|| now.saturating_duration_since(self.elected_at))

@@ -25,10 +25,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::{info, warn};
 use trellis_consensus::blocking;
 use trellis_rpc::{BootId, ChannelKind, Reachability, pb};
-use trellis_types::{
-    NodeId,
-    seeded::{Bug, planted},
-};
+use trellis_types::NodeId;
 
 use super::{ClusterContext, HelloError, Stage, admin::LIVE_REPORT_AGE_MAX, convert, replacement};
 
@@ -320,7 +317,7 @@ pub(crate) async fn find_duplicate(
             AddressProbe::Unresponsive => Some(true),
             AddressProbe::OtherNode | AddressProbe::Refused | AddressProbe::Unreachable => None,
         };
-        if let Some(unresponsive) = unresponsive.filter(|_| !planted(Bug::CopyTakesPart)) {
+        if let Some(unresponsive) = unresponsive {
             return Some(pb::DuplicateNode {
                 address,
                 unresponsive,

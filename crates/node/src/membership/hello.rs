@@ -18,10 +18,7 @@ use std::{
 
 use trellis_consensus::Membership;
 use trellis_rpc::ClusterId;
-use trellis_types::{
-    Epoch, NodeId,
-    seeded::{Bug, planted},
-};
+use trellis_types::{Epoch, NodeId};
 
 /// What this node's disk and configuration say about it, for comparison with the hello responses.
 #[derive(Clone, Debug)]
@@ -269,9 +266,6 @@ pub(crate) fn stop_reason(local: &LocalProgress, response: &HelloResponse) -> Op
             id: local.id,
             address,
         });
-    }
-    if planted(Bug::StaleDiskVotes) {
-        return None;
     }
     let stale = |counter, local_value, observed| {
         Some(HelloError::Stale {

@@ -6,10 +6,7 @@
 //! lease. No local clock is involved. See design 7.9 and ADR 0008.
 
 use trellis_queue::Machine;
-use trellis_types::{
-    ConnectionId, Timestamp,
-    seeded::{Bug, planted},
-};
+use trellis_types::{ConnectionId, Timestamp};
 
 /// The first feature level at which a node needs a delivery lease.
 const DELIVERY_LEASE_LEVEL: u32 = 2;
@@ -68,8 +65,7 @@ impl DeliveryState {
     }
 
     pub(super) fn covers(&self, required: DeliveryLease) -> bool {
-        let covers = required.term <= self.lease.term && required.expiry <= self.lease.expiry;
-        covers || planted(Bug::DeliversWithoutLease)
+        required.term <= self.lease.term && required.expiry <= self.lease.expiry
     }
 
     /// No client has been sent a reservation with this sequence number or a later one.

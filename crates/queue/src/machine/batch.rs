@@ -8,10 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use trellis_types::{
-    SessionId,
-    seeded::{Bug, planted},
-};
+use trellis_types::SessionId;
 
 use super::Machine;
 use crate::{
@@ -41,7 +38,7 @@ impl Machine {
             });
             return;
         }
-        if seq != last_seq.saturating_add(1) && !planted(Bug::BatchHoleAccepted) {
+        if seq != last_seq.saturating_add(1) {
             out.events.push(Event::Batch {
                 incarnation,
                 seq,

@@ -13,12 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trellis_types::{
-    ConnectionId, IncarnationId, JobId, NodeId, SessionId, Timestamp,
-    seeded::{Bug, planted},
-};
+use trellis_types::{ConnectionId, IncarnationId, JobId, NodeId, SessionId, Timestamp};
 
-use super::{Machine, managed::Failure, name_map::NameMap, session::Session};
+use super::{Machine, name_map::NameMap, session::Session};
 use crate::{Event, IncarnationRow, Key, Outcome, TubeId, managed::AttemptOutcome};
 
 /// The state of an open incarnation.
@@ -76,7 +73,7 @@ impl Machine {
 
     /// Ends a suspension, and assigns the jobs that became ready meanwhile to the incarnation's blocked reserves.
     pub(super) fn resume_incarnation(&mut self, incarnation: IncarnationId, out: &mut Outcome) {
-        if self.set_suspended(incarnation, false) && !planted(Bug::ResumeOffersNothing) {
+        if self.set_suspended(incarnation, false) {
             self.dispatch_to_incarnation(incarnation, out);
         }
     }
@@ -153,7 +150,7 @@ impl Machine {
         let Some(state) = self.incarnations.get(&incarnation) else {
             return;
         };
-        let mut connections: Vec<ConnectionId> = state.sessions.keys().copied().collect();
+        let connections: Vec<ConnectionId> = state.sessions.keys().copied().collect();
         let reservations: BTreeMap<u64, JobId> = state
             .sessions
             .values()
@@ -166,10 +163,6 @@ impl Machine {
             .collect();
 
         self.record_fault();
-        let mut remove_late = Vec::new();
-        if planted(Bug::HoldsBeforeWaits) {
-            remove_late = std::mem::take(&mut connections);
-        }
         self.mark_dirty(Key::Incarnation(incarnation.node));
         for connection in connections {
             self.unblock(SessionId {
@@ -182,17 +175,7 @@ impl Machine {
                 continue;
             }
             self.record_attempt(job, AttemptOutcome::Interrupted);
-            if planted(Bug::NodeLossIsFailure) && self.queue_of(job).is_some() {
-                self.fail_delivery(job, Failure::default(), |_| {}, out);
-            } else {
-                self.make_ready(job, out);
-            }
-        }
-        for connection in remove_late {
-            self.unblock(SessionId {
-                incarnation,
-                connection,
-            });
+            self.make_ready(job, out);
         }
         let remaining = self
             .incarnations
@@ -242,9 +225,7 @@ impl Machine {
             node,
             highest_epoch,
             open: state.is_some(),
-            last_seq: state
-                .filter(|_| !planted(Bug::DedupeNotInSnapshot))
-                .map_or(0, |state| state.last_seq),
+            last_seq: state.map_or(0, |state| state.last_seq),
             suspended: state.is_some_and(|state| state.suspended),
         })
     }

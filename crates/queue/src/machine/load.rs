@@ -6,10 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use trellis_types::{
-    IncarnationId, Seconds, SessionId, TubeName, limits,
-    seeded::{Bug, planted},
-};
+use trellis_types::{IncarnationId, Seconds, SessionId, TubeName, limits};
 
 use super::{
     Machine, Reservation,
@@ -230,10 +227,6 @@ impl Loader {
         ensure(self.has_meta, || {
             "there are rows but no counters".to_owned()
         })?;
-        if planted(Bug::IdCounterNotInSnapshot) {
-            let last = self.machine.jobs.iter().last();
-            self.machine.meta.next_job = last.map_or(1, |job| job.id.0.saturating_add(1));
-        }
         self.check_meta()?;
         self.add_default_tube()?;
         self.index_tubes()?;
@@ -394,9 +387,6 @@ impl Loader {
         }
         machine.jobs = jobs;
         machine.recount_memory();
-        if planted(Bug::TtrNotInSnapshot) {
-            machine.timers.ttr.clear();
-        }
         Ok(())
     }
 

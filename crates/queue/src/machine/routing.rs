@@ -1,10 +1,7 @@
 //! The state machine's part of sharding: its group number, and the check that it owns a tube (design 17). In an
 //! unsharded cluster, this costs one `None` check per put.
 
-use trellis_types::{
-    GroupId, TubeName, limits,
-    seeded::{Bug, planted},
-};
+use trellis_types::{GroupId, TubeName, limits};
 
 use super::Machine;
 use crate::{Key, MisplacedTube, RoutingTable, managed::QueueError};
@@ -31,7 +28,6 @@ impl Machine {
         self.routing
             .as_ref()
             .is_some_and(|table| table.put_target(tube) != Some(self.group()))
-            && !planted(Bug::PutIgnoresOwner)
     }
 
     /// Returns the error for a command on a queue that does not exist in this group.

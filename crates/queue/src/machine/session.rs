@@ -5,10 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use trellis_types::{
-    JobId, SessionId, Timestamp, TubeName,
-    seeded::{self, Bug, planted},
-};
+use trellis_types::{JobId, SessionId, Timestamp, TubeName};
 
 use super::{Machine, managed::AbandonReason};
 use crate::{
@@ -123,10 +120,8 @@ impl Machine {
         keep_ms: u64,
         out: &mut Outcome,
     ) {
-        if !planted(Bug::GrantToDeadSession) {
-            self.unblock(session);
-        }
-        let mut reservations: Vec<(u64, JobId)> = self
+        self.unblock(session);
+        let reservations: Vec<(u64, JobId)> = self
             .session(session)
             .map(|session| {
                 session
@@ -136,7 +131,6 @@ impl Machine {
                     .collect()
             })
             .unwrap_or_default();
-        seeded::map_order(&mut reservations);
         let tracks_undelivered = self.meta.feature_level >= level::UNDELIVERED_MIN_LEVEL;
         for (sequence, job) in reservations {
             let undelivered = undelivered

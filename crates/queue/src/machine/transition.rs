@@ -7,10 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use trellis_types::{
-    JobId, SessionId,
-    seeded::{Bug, planted},
-};
+use trellis_types::{JobId, SessionId};
 
 use super::{
     Machine, Reservation,
@@ -40,7 +37,7 @@ impl Machine {
         self.reservations
             .get(&id)
             .copied()
-            .filter(|reservation| reservation.holder == session || planted(Bug::StaleOwnerSettles))
+            .filter(|reservation| reservation.holder == session)
     }
 
     /// Adds a new job to the job table and to the indexes of `state`.
@@ -239,7 +236,7 @@ impl Machine {
                 self.changed_shared_turns.insert(id);
             }
             let frees_slot = tube.managed.is_some() && state != JobState::Ready;
-            if frees_slot && !planted(Bug::FreedPlaceServesNobody) {
+            if frees_slot {
                 // The job may have occupied a concurrency slot or blocked its message group, so another message may now
                 // be deliverable.
                 self.queues_to_dispatch.insert(id);

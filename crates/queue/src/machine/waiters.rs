@@ -15,10 +15,7 @@
 
 use std::collections::{BTreeSet, btree_map::Entry};
 
-use trellis_types::{
-    IncarnationId, JobId, SessionId, Timestamp, TubeName, limits,
-    seeded::{Bug, planted},
-};
+use trellis_types::{IncarnationId, JobId, SessionId, Timestamp, TubeName, limits};
 
 use super::{Machine, jobs::ReadyKey, session::BlockedReserve};
 use crate::{
@@ -242,7 +239,7 @@ impl Machine {
     fn first_waiter(&self, name: &TubeName) -> Option<SessionId> {
         self.incarnations
             .iter()
-            .filter(|(_, state)| !state.suspended || planted(Bug::SuspendedWaitsOffered))
+            .filter(|(_, state)| !state.suspended)
             .filter_map(|(incarnation, state)| {
                 let (sequence, connection) = state.wait_queues.get(name)?.first_key_value()?;
                 Some((

@@ -8,11 +8,9 @@ use std::time::{Duration, Instant};
 
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::type_config::TypeConfigExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use trellis_consensus::raft::TypeConfig;
-use trellis_types::seeded::{Bug, planted};
 
 use super::engine::LogEngine;
 use super::pause_detector::PauseDetector;
@@ -182,7 +180,7 @@ impl LogStore {
             let id = codec::log_id(entry);
             let follows =
                 index_after(&last) == id.index && last.as_ref().is_none_or(|last| *last < id);
-            if !follows && !may_start_anywhere && !planted(Bug::LogHoleAccepted) {
+            if !follows && !may_start_anywhere {
                 return Err(self.context.failure.stop(format_args!(
                     "cannot append entry {id} to a log that ends with {}",
                     last.map_or("nothing".to_owned(), |last| last.to_string()),
@@ -233,10 +231,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let (done, synced) = oneshot::channel();
         let vote = *vote;
-        if planted(Bug::VoteNotPersisted) {
-            self.context.view.write().vote = Some(vote);
-            return Ok(());
-        }
         self.context.submit(0, WriteRequest::Vote { vote, done })?;
         synced.await.map_err(io::Error::other)?
     }
@@ -282,13 +276,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                     .on_append(codec::index(entry), *size);
             }
         }
-        let mut done = callback;
-        if planted(Bug::AcknowledgedBeforeFsync) {
-            let (unused_sender, _) = TypeConfig::oneshot();
-            std::mem::replace(&mut done, IOFlushed::signal(unused_sender)).io_completed(Ok(()));
-        }
-        self.context
-            .submit(sizes.iter().sum(), WriteRequest::Append { entries, done })
+        self.context.submit(
+            sizes.iter().sum(),
+            WriteRequest::Append {
+                entries,
+                done: callback,
+            },
+        )
     }
 
     async fn truncate_after(&mut self, after: Option<LogId>) -> io::Result<()> {
@@ -328,7 +322,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
-        if !self.context.watermarks.may_purge(up_to.index) && !planted(Bug::PurgeBeforeDurable) {
+        if !self.context.watermarks.may_purge(up_to.index) {
             return Err(self.context.failure.stop(format_args!(
                 "cannot purge the log up to {up_to}, which the state on disk does not cover"
             )));

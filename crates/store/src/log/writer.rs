@@ -15,7 +15,6 @@ use openraft::storage::IOFlushed;
 use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::{Notify, oneshot};
 use trellis_consensus::raft::TypeConfig;
-use trellis_types::seeded::{Bug, planted};
 
 use super::engine::{LogEngine, LogOp};
 use super::view::{LogView, index_after};
@@ -232,11 +231,7 @@ impl LogWriter {
                 context.fail_all(requests, "an earlier write failed");
                 break;
             }
-            let mut result = self.write(&requests);
-            if result.is_err() && planted(Bug::FsyncErrorTrusted) {
-                result = self.write(&requests);
-            }
-            match result {
+            match self.write(&requests) {
                 Ok(()) => self.acknowledge(requests),
                 Err(error) => {
                     let error = context

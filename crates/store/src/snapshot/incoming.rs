@@ -6,7 +6,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use trellis_consensus::{Position, SnapshotFile, SnapshotReceiver};
-use trellis_types::seeded::{Bug, planted};
 
 use super::manifest::{Manifest, is_immutable, is_safe_file_name};
 use super::stored::data_path_of;
@@ -138,7 +137,7 @@ impl IncomingSnapshot {
         };
         let expected = current_file.expected;
         let damaged = current_file.len != expected.len || current_file.crc != expected.crc32c;
-        if damaged && !planted(Bug::SnapshotNotChecked) {
+        if damaged {
             return Err(codec::invalid_data(format!(
                 "snapshot file {} arrived damaged: {} bytes with checksum {:08x} instead of {} with {:08x}",
                 expected.name, current_file.len, current_file.crc, expected.len, expected.crc32c
@@ -201,9 +200,7 @@ impl SnapshotReceiver for IncomingSnapshot {
         // A file that was damaged before the sender computed its checksum passes the checks above, so load the state
         // once. If the damage were found only during the install, it would stop this node, and do so again after every
         // restart.
-        if !planted(Bug::SnapshotNotChecked) {
-            verify_state(&data_path_of(path))?;
-        }
+        verify_state(&data_path_of(path))?;
         self.finished = true;
         Ok(())
     }

@@ -20,10 +20,7 @@ use rocksdb::{
 use trellis_consensus::{LoadedState, Membership, Position};
 use trellis_queue::{Key, Row};
 use trellis_rpc::codec::decode_row;
-use trellis_types::{
-    JobId,
-    seeded::{Bug, planted},
-};
+use trellis_types::JobId;
 
 use super::blob_gc::BlobStats;
 use super::dirty_set::PersistedIds;
@@ -212,12 +209,6 @@ impl Generation {
         }
         for job in &window.deleted_orphans {
             batch.delete_cf(meta, orphan_key(*job));
-        }
-        if planted(Bug::AppliedIndexNotAtomic) {
-            let rows = std::mem::take(&mut batch);
-            self.db
-                .write_opt(rows, &without_wal())
-                .map_err(rocks::io_error)?;
         }
         batch.put_cf(meta, APPLIED_KEY, codec::encode_position(window.applied));
         batch.put_cf(meta, DIGEST_KEY, window.digest.to_be_bytes());

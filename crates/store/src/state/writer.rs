@@ -10,8 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use trellis_types::seeded::{Bug, planted};
-
 use super::context::StateContext;
 use super::generation::Generation;
 
@@ -87,11 +85,10 @@ fn write_windows(thread: &ThreadContext) {
     let context = &thread.context;
     while let Some(window) = context.next_window(|| thread.should_stop()) {
         // Wait for the log first. Otherwise a power failure could leave the state ahead of its own log (design 10.2).
-        let wait_for_log = || {
-            let watermarks = &context.watermarks;
-            watermarks.wait_synced(window.applied.index, || thread.should_stop())
-        };
-        if !planted(Bug::StateAheadOfLog) && !wait_for_log() {
+        if !context
+            .watermarks
+            .wait_synced(window.applied.index, || thread.should_stop())
+        {
             return;
         }
         let started_at = Instant::now();

@@ -7,10 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use trellis_types::{
-    GroupId,
-    seeded::{Bug, planted},
-};
+use trellis_types::GroupId;
 
 use super::{RouteState, Router};
 use crate::{
@@ -50,8 +47,7 @@ impl Router {
         now: Instant,
     ) {
         let sent_at = self.slots[index].sent_at;
-        let is_fresh = sent_at.is_some_and(|sent_at| now - sent_at < TRUSTED_AGE_MAX)
-            || planted(Bug::StaleJobTold);
+        let is_fresh = sent_at.is_some_and(|sent_at| now - sent_at < TRUSTED_AGE_MAX);
         if group == self.home || is_fresh || !matches!(reply, SessionReply::Reserved { .. }) {
             self.track_reservations(index, &reply);
             self.slots[index].state = RouteState::Done(reply);

@@ -13,14 +13,11 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use trellis_types::{
-    GroupId, Seconds,
-    seeded::{Bug, planted},
-};
+use trellis_types::{GroupId, Seconds};
 use trellis_wire::beanstalk::Request;
 
 use super::{ExpectedReply, RouteState, Router, events::RETRY_DELAY};
@@ -354,12 +351,9 @@ impl Router {
                 self.send_control(group, GroupRequest::CancelPoll);
             }
         }
-        let all = planted(Bug::TakesEverywhere).then(|| self.reserve_groups());
-        for group in all.unwrap_or_else(|| BTreeSet::from([group])) {
-            let request = SessionRequest::Beanstalk(Request::ReserveWithTimeout(Seconds(0)));
-            let request = self.with_tubes(&request, self.watched_in(group));
-            self.send(group, request, ExpectedReply::Reserve);
-        }
+        let request = SessionRequest::Beanstalk(Request::ReserveWithTimeout(Seconds(0)));
+        let request = self.with_tubes(&request, self.watched_in(group));
+        self.send(group, request, ExpectedReply::Reserve);
         self.slots[0].sent_at = Some(now);
     }
 

@@ -6,10 +6,7 @@ use trellis_queue::{
     BatchItem, Command, Protocol, WorkerInfo,
     managed::{ManagedReply, PullCommand, QueueError},
 };
-use trellis_types::{
-    Seconds, TubeName, limits,
-    seeded::{Bug, planted},
-};
+use trellis_types::{Seconds, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
 use super::{
@@ -152,16 +149,11 @@ impl SessionState {
                     Command::Pull(pull) => may_block_session || !pull.lease,
                     _ => false,
                 };
-                let reply_early =
-                    planted(Bug::DeleteBeforeCommit) && matches!(command, Command::Delete { .. });
                 let batch_id = self.submit(index, command, bytes, context.now, context.outbound);
                 if may_block_session || is_claim {
                     self.blocking_batch.get_or_insert(batch_id);
                 }
-                match reply_early {
-                    true => RequestState::Done(SessionReply::Deleted),
-                    false => RequestState::Submitted { batch: batch_id },
-                }
+                RequestState::Submitted { batch: batch_id }
             }
         };
         self.slots[index].state = state;

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trellis_types::{
-    JobId, Timestamp, TubeName,
-    seeded::{Bug, planted},
-};
+use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::{
     super::{Machine, jobs::PackedState},
@@ -102,10 +99,6 @@ impl Machine {
             return None;
         }
         let message_group = self.message_group_of(previous)?;
-        if planted(Bug::RunSkipsMessage) {
-            let mut ready = managed.arrival_order.ready.iter();
-            return ready.rfind(|key| key.0 == message_group).map(|key| key.2);
-        }
         managed.arrival_order.first_ready(message_group)
     }
 

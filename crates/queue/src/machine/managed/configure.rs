@@ -1,10 +1,7 @@
 //! Creates queues, converts tubes to queues, and changes their policies.
 
 use bytes::Bytes;
-use trellis_types::{
-    TubeName, limits,
-    seeded::{Bug, planted},
-};
+use trellis_types::{TubeName, limits};
 
 use super::{
     super::Machine,
@@ -207,9 +204,6 @@ impl Machine {
             let managed = managed.filter(|managed| !managed.config.deleting);
             let managed = managed.ok_or(QueueError::NoDeadLetterQueue)?;
             next = managed.config.policy.dead_letter_queue.clone();
-            if planted(Bug::LoopUnseen) {
-                return Ok(());
-            }
         }
         // The chain is longer than the number of queues, so it has a loop elsewhere. This check prevents such loops, so
         // this is unreachable.

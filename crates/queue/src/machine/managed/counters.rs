@@ -5,10 +5,7 @@
 //! has fired. Whether the bucket is empty is stored instead of computed from the time, so that a restarted node cannot
 //! deliver earlier than the others.
 
-use trellis_types::{
-    Timestamp, limits,
-    seeded::{Bug, planted},
-};
+use trellis_types::{Timestamp, limits};
 
 use super::{
     super::{Machine, timers::Timers},
@@ -132,7 +129,7 @@ impl Machine {
         let burst_us =
             token_interval_us(rate).saturating_mul(u64::from(rate.burst.max(1)).saturating_sub(1));
         let has_tokens = bucket.full_at_us <= now_us.saturating_add(burst_us);
-        if bucket.empty_until != Timestamp(0) || has_tokens || planted(Bug::BucketNeverEmpty) {
+        if bucket.empty_until != Timestamp(0) || has_tokens {
             return;
         }
         let next_token_ms = bucket.full_at_us.saturating_sub(burst_us).div_ceil(1_000);

@@ -11,10 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use trellis_types::{
-    JobId, Seconds, Timestamp,
-    seeded::{Bug, planted},
-};
+use trellis_types::{JobId, Seconds, Timestamp};
 
 use super::{
     super::{
@@ -62,10 +59,6 @@ impl Machine {
 
     fn retention_of(&self, tube: TubeId) -> Option<Seconds> {
         let retention = self.managed(tube)?.config.policy.retention?;
-        let retention = match planted(Bug::ExpiresEarly) {
-            true => Seconds(retention.0 / 2),
-            false => retention,
-        };
         self.at_level_4().then_some(retention)
     }
 

@@ -4,10 +4,7 @@
 //! retries, or that a worker rejects, is *dead*. It moves to the dead-letter queue or, if there is none, is buried or
 //! dropped according to the policy.
 
-use trellis_types::{
-    JobId, TubeName,
-    seeded::{Bug, planted},
-};
+use trellis_types::{JobId, TubeName};
 
 use super::super::{Machine, jobs::Job};
 use crate::{
@@ -139,11 +136,9 @@ impl Machine {
         }
         match policy.exhausted {
             Some(ExhaustedAction::Drop) => {
-                if !planted(Bug::DeathUncounted) {
-                    self.update_totals(tube, |totals| {
-                        totals.dropped = totals.dropped.saturating_add(1);
-                    });
-                }
+                self.update_totals(tube, |totals| {
+                    totals.dropped = totals.dropped.saturating_add(1);
+                });
                 let reason = match reason {
                     DeadLetterReason::RetriesExhausted => DiscardReason::RetriesExhausted,
                     DeadLetterReason::Rejected => DiscardReason::Rejected,

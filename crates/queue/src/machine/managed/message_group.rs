@@ -11,10 +11,7 @@
 //! Heads are updated lazily. A state change only marks the message group as changed, and [`Machine::refresh_heads`]
 //! must run before the ready set is used. It also removes message groups that have become empty.
 
-use trellis_types::{
-    JobId,
-    seeded::{Bug, planted},
-};
+use trellis_types::JobId;
 
 use super::{
     super::{Machine, jobs::ReadyKey},
@@ -155,7 +152,7 @@ impl Machine {
         let Some(managed) = self.managed(tube) else {
             return;
         };
-        let fair = managed.config.policy.per_key.fair && !planted(Bug::TurnsIgnored);
+        let fair = managed.config.policy.per_key.fair;
         let first = self.eligible_head(id);
         let is_same = match (head, first) {
             // The key keeps its turn as long as its head is the same message with the same priority.
@@ -203,8 +200,7 @@ impl Machine {
         let message_group = self.message_groups.get(&id)?;
         let managed = self.managed(message_group.tube)?;
         let per_key = managed.config.policy.per_key;
-        let backoff_blocks = per_key.ordered && !planted(Bug::OrderLostInBackOff);
-        let in_backoff = if backoff_blocks {
+        let in_backoff = if per_key.ordered {
             message_group.in_backoff
         } else {
             0

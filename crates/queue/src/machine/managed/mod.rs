@@ -41,10 +41,7 @@ mod trailer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trellis_types::{
-    JobId, Timestamp, TubeName,
-    seeded::{Bug, planted},
-};
+use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::{Machine, jobs::ReadyKey};
 use crate::{
@@ -147,7 +144,6 @@ impl ManagedQueue {
             || policy
                 .concurrency
                 .is_some_and(|limit| in_flight >= u64::from(limit))
-                && !planted(Bug::ConcurrencyIgnored)
     }
 }
 

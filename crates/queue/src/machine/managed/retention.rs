@@ -7,10 +7,7 @@
 //!
 //! The same timer also drives the deletion of a queue.
 
-use trellis_types::{
-    JobId, Seconds, Timestamp, TubeName,
-    seeded::{Bug, planted},
-};
+use trellis_types::{JobId, Seconds, Timestamp, TubeName};
 
 use super::{
     super::{Machine, digest::RowHasher, jobs::ReadyKey, tube::Tube},
@@ -68,10 +65,6 @@ impl Machine {
         let Some(retention) = retention.filter(|_| !self.at_level_4()) else {
             self.set_retention_check(tube, Timestamp(0));
             return;
-        };
-        let retention = match planted(Bug::ExpiresEarly) {
-            true => Seconds(retention.0 / 2),
-            false => retention,
         };
         if let Some((since, oldest)) = self.sample_oldest(tube)
             && since.after(retention) <= self.meta.now

@@ -5,11 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use trellis_types::{
-    JobId, Seconds, TubeName,
-    limits::JOB_MEMORY_BYTES,
-    seeded::{Bug, planted},
-};
+use trellis_types::{JobId, Seconds, TubeName, limits::JOB_MEMORY_BYTES};
 
 use super::{
     super::{Machine, put::NewJob},
@@ -96,7 +92,6 @@ impl Machine {
         }
         if let Some((dedup_key, fingerprint)) = dedup_key
             && !accepted.is_empty()
-            && !planted(Bug::RequestForgotten)
         {
             self.insert_dedup(
                 dedup_key,
@@ -130,7 +125,6 @@ impl Machine {
             .dedup
             .map(|dedup| (self.dedup_key(tube, dedup.hash), dedup));
         if let Some((hash, _)) = dedup
-            && !planted(Bug::DuplicateTaken)
             && let Some(first) = self
                 .dedup_record(hash)
                 .and_then(|record| record.messages.first())
@@ -199,12 +193,12 @@ impl Machine {
             self.insert_message_dedup(hash, dedup, id);
         }
         let order = self.order_number(tube, message.position);
-        let keeps_key_order = message.keeps_key_order && !planted(Bug::KeyDelayIgnored);
         let state = match imported.is_some_and(|import| import.buried) {
             true => JobState::Buried {
                 sequence: self.allocate_sequence(),
             },
-            false => match keeps_key_order
+            false => match message
+                .keeps_key_order
                 .then(|| self.last_delay_in_message_group(id))
                 .flatten()
             {

@@ -4,10 +4,7 @@
 //! is a fencing token: only the latest attempt can be settled, and an earlier one has no effect. An acknowledgement of
 //! the latest attempt counts even after that delivery has ended, so that finished work is not repeated.
 
-use trellis_types::{
-    JobId, limits,
-    seeded::{Bug, planted},
-};
+use trellis_types::{JobId, limits};
 
 use super::{
     super::{Machine, jobs::PackedState},
@@ -77,7 +74,7 @@ impl Machine {
                 return SettleOutcome::Unknown;
             }
         }
-        if item.attempt < latest_attempt && !planted(Bug::OldLeaseSettles) {
+        if item.attempt < latest_attempt {
             return SettleOutcome::Stale(latest_attempt);
         }
         let bytes = job.body_bytes;

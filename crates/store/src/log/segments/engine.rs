@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use trellis_types::seeded::{Bug, planted};
 
 use super::super::engine::{LogEngine, LogOp};
 use super::active::ActiveFile;
@@ -378,7 +377,7 @@ fn encoded_size(records: &[LogRecord<'_>]) -> io::Result<(usize, u32)> {
 /// Writes `content` at `first_sector`, and syncs it if `sync` is set. Returns the number of syncs, 0 or 1.
 fn write_sectors(file: &File, first_sector: u32, content: &[u8], sync: bool) -> io::Result<u64> {
     file.write_all_at(content, u64::from(first_sector) * SECTOR_BYTES as u64)?;
-    if !sync || planted(Bug::FsyncSkipped) {
+    if !sync {
         return Ok(0);
     }
     file.sync_data()?;

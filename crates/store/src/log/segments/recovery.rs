@@ -13,8 +13,6 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
-use trellis_types::seeded::{Bug, planted};
-
 use super::reader::SegmentReader;
 use super::sector::{SECTOR_BYTES, SectorHeader};
 use super::segment::Segment;
@@ -104,7 +102,6 @@ pub(super) fn scan_segment(segment: Segment) -> io::Result<SegmentScan> {
         for sector in chunk.as_chunks::<SECTOR_BYTES>().0 {
             match SectorHeader::read(sector) {
                 Ok(header) => scanner.on_sector(position, header),
-                Err(_) if planted(Bug::TornTailInTheMiddle) => scanner.on_sector(position, None),
                 Err(_) => return Err(damaged_sector(&segment, position)),
             }
             position += 1;
@@ -217,13 +214,8 @@ pub(super) fn reconstruct_log(scans: Vec<SegmentScan>) -> io::Result<LogLayout> 
         .collect();
     live.sort_by_key(|(_, writes)| writes.first);
     let mut expected = oldest_live;
-    for position in 0..live.len() {
-        let (segment, writes) = &live[position];
+    for (segment, writes) in &live {
         if writes.first != expected {
-            if planted(Bug::TornTailInTheMiddle) {
-                live.truncate(position);
-                break;
-            }
             return Err(codec::invalid_data(format!(
                 "{} begins with group {}, and group {expected} is missing",
                 segment.name(),
@@ -232,10 +224,7 @@ pub(super) fn reconstruct_log(scans: Vec<SegmentScan>) -> io::Result<LogLayout> 
         }
         expected = writes.last + 1;
     }
-    let has_torn_write = match planted(Bug::TornTailInTheMiddle) {
-        true => false,
-        false => check_fragments(&scans, Some((&newest, writes)), &live)?,
-    };
+    let has_torn_write = check_fragments(&scans, Some((&newest, writes)), &live)?;
     let is_live = |segment: &Arc<Segment>| live.iter().any(|(item, _)| Arc::ptr_eq(item, segment));
     let all = scans.into_iter().map(|item| item.segment);
     let spares = all.filter(|segment| !is_live(segment)).collect();
