@@ -26,6 +26,7 @@ mod groups;
 pub mod history;
 mod invariant;
 mod model;
+mod operation;
 mod partition;
 mod run;
 mod search;
@@ -33,6 +34,8 @@ mod stalls;
 mod verdict;
 pub mod workload;
 
+pub use checks::check;
 pub use invariant::Invariant;
-pub use run::{Connection, HistoryError, Operation, Outcome, Run};
-pub use verdict::{Coverage, Finding, Verdict, check};
+pub use operation::{Connection, Operation, Outcome};
+pub use run::{HistoryError, Run};
+pub use verdict::{Coverage, Finding, Verdict};

@@ -1,19 +1,10 @@
-//! The checker's entry point, [`check`], and the types of its result.
+//! The result of checking a history: its findings, and how much of it was examined.
 
 use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    HistoryError, Invariant, Run,
-    checks::{self, linearizability},
-    display,
-    history::{Nanos, Record},
-    partition::Partition,
-};
-
-/// The maximum number of findings in a verdict. One bug often causes many violations.
-const FINDINGS_MAX: usize = 20;
+use crate::{Invariant, Run, display, history::Nanos};
 
 /// A violation of an invariant, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +47,13 @@ pub struct Coverage {
     pub managed: BTreeMap<String, u64>,
 }
 
+impl Coverage {
+    /// Adds `number` to the entry `label` of [`Self::managed`].
+    pub(crate) fn add_managed(&mut self, label: &str, number: usize) {
+        *self.managed.entry(label.to_owned()).or_default() += number as u64;
+    }
+}
+
 /// The result of checking a history: passed, failed (it has findings) or inconclusive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
@@ -79,90 +77,6 @@ impl Verdict {
     pub fn first_violated(&self) -> Option<Invariant> {
         self.findings.first().map(|finding| finding.invariant)
     }
-}
-
-/// Checks a history against the invariants. Fails if the records do not form a valid history.
-pub fn check(records: impl IntoIterator<Item = Record>) -> Result<Verdict, HistoryError> {
-    let run = Run::from_records(records)?;
-    Ok(check_run(&run))
-}
-
-fn check_run(run: &Run) -> Verdict {
-    let partition = Partition::new(run);
-    let mut coverage = Coverage {
-        operations: run.ops.len() as u64,
-        acknowledged: run.acknowledged_count(),
-        unknown: run.ops.iter().filter(|op| op.reply().is_none()).count() as u64,
-        faults: run.faults_in_effect,
-        finals: run.final_states.len() as u64,
-        ..Coverage::default()
-    };
-    // The per-job findings come first because they are the most specific. The stable sort keeps them ahead of others
-    // with the same time.
-    let mut job_results = linearizability::check_jobs(run, &partition, &mut coverage);
-    let mut findings = std::mem::take(&mut job_results.findings);
-    findings.extend(checks::check_conditions(
-        run,
-        &partition,
-        &job_results.failed_tubes,
-        &mut coverage,
-    ));
-    // The tube search runs only if nothing has failed, because an invalid job would make its tube fail for the same
-    // reason.
-    let passed = findings.is_empty();
-    if passed {
-        findings.extend(linearizability::check_tubes(
-            run,
-            &partition,
-            &job_results,
-            &mut coverage,
-        ));
-    }
-    findings.sort_by_key(|finding| finding.at);
-    let more = findings.len().saturating_sub(FINDINGS_MAX) as u64;
-    findings.truncate(FINDINGS_MAX);
-    Verdict {
-        rejected: inconclusive_reasons(run, &coverage),
-        findings,
-        more,
-        coverage,
-    }
-}
-
-/// Returns the requirements that the run did not meet. A run in which too little happened proves nothing.
-fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
-    let requirements = run.header.demands;
-    let mut reasons = Vec::new();
-    let mut require = |label: &str, actual: u64, minimum: u64| {
-        if actual < minimum {
-            reasons.push(format!("{actual} {label}; at least {minimum} are demanded"));
-        }
-    };
-    require(
-        "operations were acknowledged",
-        coverage.acknowledged,
-        requirements.acknowledged,
-    );
-    require("faults took effect", coverage.faults, requirements.faults);
-    require(
-        "nodes told their final state",
-        coverage.finals,
-        requirements.finals,
-    );
-    if run.header.managed.is_some() {
-        let actual = |label| coverage.managed.get(label).copied().unwrap_or(0);
-        require(
-            "managed messages were acknowledged",
-            actual("messages acknowledged"),
-            1,
-        );
-        require(
-            "scenarios have a well-formed history",
-            actual("queues"),
-            run.scenarios.len() as u64,
-        );
-    }
-    reasons
 }
 
 impl fmt::Display for Verdict {

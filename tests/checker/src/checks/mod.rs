@@ -1,11 +1,11 @@
-//! The checks. `linearizability` searches for a valid order of operations. The other modules check necessary
-//! conditions, which need no search.
+//! The checks, and [`check`], which runs them all. `linearizability` searches for a valid order of operations. The
+//! other modules check necessary conditions, which need no search.
 
 mod clock;
 mod disk;
 mod groups;
 mod ids;
-pub(crate) mod linearizability;
+mod linearizability;
 mod managed;
 mod nodes;
 mod order;
@@ -16,11 +16,98 @@ use std::collections::BTreeSet;
 
 use trellis_types::TubeName;
 
-use crate::{Coverage, Finding, Run, partition::Partition};
+use crate::{Coverage, Finding, HistoryError, Run, Verdict, history::Record, partition::Partition};
+
+/// The maximum number of findings in a verdict. One bug often causes many violations.
+const FINDINGS_MAX: usize = 20;
+
+/// Checks a history against the invariants. Fails if the records do not form a valid history.
+pub fn check(records: impl IntoIterator<Item = Record>) -> Result<Verdict, HistoryError> {
+    let run = Run::from_records(records)?;
+    Ok(check_run(&run))
+}
+
+fn check_run(run: &Run) -> Verdict {
+    let partition = Partition::new(run);
+    let mut coverage = Coverage {
+        operations: run.ops.len() as u64,
+        acknowledged: run.acknowledged_count(),
+        unknown: run.ops.iter().filter(|op| op.reply().is_none()).count() as u64,
+        faults: run.faults_in_effect,
+        finals: run.final_states.len() as u64,
+        ..Coverage::default()
+    };
+    // The per-job findings come first because they are the most specific. The stable sort keeps them ahead of others
+    // with the same time.
+    let mut job_results = linearizability::check_jobs(run, &partition, &mut coverage);
+    let mut findings = std::mem::take(&mut job_results.findings);
+    findings.extend(check_conditions(
+        run,
+        &partition,
+        &job_results.failed_tubes,
+        &mut coverage,
+    ));
+    // The tube search runs only if nothing has failed, because an invalid job would make its tube fail for the same
+    // reason.
+    let passed = findings.is_empty();
+    if passed {
+        findings.extend(linearizability::check_tubes(
+            run,
+            &partition,
+            &job_results,
+            &mut coverage,
+        ));
+    }
+    findings.sort_by_key(|finding| finding.at);
+    let more = findings.len().saturating_sub(FINDINGS_MAX) as u64;
+    findings.truncate(FINDINGS_MAX);
+    Verdict {
+        rejected: inconclusive_reasons(run, &coverage),
+        findings,
+        more,
+        coverage,
+    }
+}
+
+/// Returns the requirements that the run did not meet. A run in which too little happened proves nothing.
+fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
+    let requirements = run.header.demands;
+    let mut reasons = Vec::new();
+    let mut require = |label: &str, actual: u64, minimum: u64| {
+        if actual < minimum {
+            reasons.push(format!("{actual} {label}; at least {minimum} are demanded"));
+        }
+    };
+    require(
+        "operations were acknowledged",
+        coverage.acknowledged,
+        requirements.acknowledged,
+    );
+    require("faults took effect", coverage.faults, requirements.faults);
+    require(
+        "nodes told their final state",
+        coverage.finals,
+        requirements.finals,
+    );
+    if run.header.managed.is_some() {
+        let actual = |label| coverage.managed.get(label).copied().unwrap_or(0);
+        require(
+            "managed messages were acknowledged",
+            actual("messages acknowledged"),
+            1,
+        );
+        require(
+            "scenarios have a well-formed history",
+            actual("queues"),
+            run.scenarios.len() as u64,
+        );
+    }
+    reasons
+}
 
 /// Checks all necessary conditions. The delivery order is not checked in `failed_tubes`, which contain a job that is
 /// not linearizable.
-pub(crate) fn check_conditions(
+fn check_conditions(
     run: &Run,
     partition: &Partition,
     failed_tubes: &BTreeSet<TubeName>,

@@ -6,9 +6,11 @@ mod probe_client;
 mod profile;
 pub mod scenario;
 mod script;
+mod step;
 
 pub use profile::{Profile, UnknownProfileError};
-pub use script::{Script, Step};
+pub use script::Script;
+pub use step::Step;
 
 use probe_client::ProbeClient;
 

@@ -5,19 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_types::{GroupId, JobId, Priority, Seconds, TubeName};
 
-use super::{Profile, probe_client::ProbeClient};
+use super::{Profile, Step, probe_client::ProbeClient};
 use crate::history::{Body, Call, Reply};
-
-/// The next thing that a client must do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Send this request, after using or watching the tubes that it names.
-    Request(Call),
-    /// Wait for this many milliseconds.
-    Sleep(u32),
-    /// Close the connection normally and open a new one, possibly to another node.
-    Reconnect,
-}
 
 /// The number of recently seen job IDs that a client keeps as targets for its requests.
 const RECENT_JOBS_MAX: usize = 16;

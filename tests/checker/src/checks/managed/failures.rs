@@ -3,10 +3,7 @@
 //! The workload's consumers never give up on a pending request, and settle well within their timeout. Any failure that
 //! they did not choose is therefore the cluster's fault. That includes deliveries that no consumer saw.
 
-use super::{
-    add_coverage,
-    trace::{DeliveryTrace, MessageTrace, ScenarioTrace},
-};
+use super::trace::{DeliveryTrace, MessageTrace, ScenarioTrace};
 use crate::{
     Coverage, Finding, Invariant,
     history::{Nanos, NodeEvent, SECOND},
@@ -153,7 +150,7 @@ pub(super) fn check_upper_bound(
         let Some(failures) = observed.delivery.failures else {
             continue;
         };
-        add_coverage(coverage, "failure counts checked", 1);
+        coverage.add_managed("failure counts checked", 1);
         let allowed = failures_max(trace, message, &message.deliveries, observed.received_at);
         if u64::from(failures) > allowed {
             let description =
@@ -208,11 +205,7 @@ pub(super) fn check_lower_bound(
         let unreported = certain_failures.iter().filter(|observed| {
             observed.has_action(Action::Abandon, time) || observed.has_action(Action::Crash, time)
         });
-        add_coverage(
-            coverage,
-            "timeouts and crashes that had to count",
-            unreported.count(),
-        );
+        coverage.add_managed("timeouts and crashes that had to count", unreported.count());
         let outlived = |last: &&DeliveryTrace<'_>| {
             certain_failures.len() > attempts_max
                 || message

@@ -1,7 +1,7 @@
 //! Checks M10: message history agrees with what clients saw, and has gaps only after its own limit, a full disk or a
 //! restore.
 
-use super::{add_coverage, trace::ScenarioTrace};
+use super::trace::ScenarioTrace;
 use crate::{Coverage, Finding, Invariant, history::managed::Event};
 
 /// The numbers of the faults that delete history.
@@ -20,12 +20,8 @@ pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Resul
         else {
             continue;
         };
-        add_coverage(
-            coverage,
-            "attempts compared with history",
-            *attempts as usize,
-        );
-        add_coverage(coverage, "gaps reported by history", gaps.len());
+        coverage.add_managed("attempts compared with history", *attempts as usize);
+        coverage.add_managed("gaps reported by history", gaps.len());
         // History stays suspended after a full disk until a leader has seen the free space.
         let may_have_gaps = *is_short
             || trace.run.had_fault(&[FULL_DISK], 0, *time)

@@ -51,8 +51,3 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     }
     findings
 }
-
-/// Adds `number` to the entry `label` of [`Coverage::managed`].
-fn add_coverage(coverage: &mut Coverage, label: &str, number: usize) {
-    *coverage.managed.entry(label.to_owned()).or_default() += number as u64;
-}

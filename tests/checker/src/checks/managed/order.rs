@@ -2,7 +2,7 @@
 //! queue.
 
 use super::{
-    add_coverage, failures, timing,
+    failures, timing,
     trace::{DeliveryTrace, MessageTrace, ScenarioTrace},
 };
 use crate::{
@@ -116,7 +116,7 @@ pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Resul
             continue;
         };
         for earlier in stays.iter().filter(|earlier| earlier.blocks(later)) {
-            add_coverage(coverage, "ordered pairs checked", 1);
+            coverage.add_managed("ordered pairs checked", 1);
             if !earlier.may_have_left(trace, time) {
                 let description = format!(
                     "message {} overtook message {}",

@@ -2,7 +2,6 @@
 //! discarded promptly.
 
 use super::{
-    add_coverage,
     timing::RESTORE,
     trace::{MessageTrace, ScenarioTrace},
 };
@@ -55,7 +54,7 @@ pub(super) fn check_no_late_delivery(
         let Some(expiry) = expiry(trace, message, observed.received_at) else {
             continue;
         };
-        add_coverage(coverage, "deliveries checked against retention", 1);
+        coverage.add_managed("deliveries checked against retention", 1);
         let earliest = observed.received_at.saturating_sub(LATENCY);
         let granted = match is_healthy(trace, earliest, observed.received_at) {
             true => earliest.max(observed.delivery.from),
@@ -90,7 +89,7 @@ pub(super) fn check_discarded(
             deliveries_ended && expiry(trace, message, time).is_some_and(|expiry| expiry < read_at)
         };
         let overdue: Vec<_> = trace.messages.iter().filter(is_overdue).collect();
-        add_coverage(coverage, "messages that had to be discarded", overdue.len());
+        coverage.add_managed("messages that had to be discarded", overdue.len());
         let allowed = (trace.messages.len() - overdue.len()) as u64;
         if !overdue.is_empty() && counters.backlog > allowed {
             let description = format!(

@@ -1,6 +1,5 @@
 //! The events of one scenario, indexed by message.
 
-use super::add_coverage;
 use crate::{
     Coverage, Finding, Invariant, Run, display,
     history::{
@@ -233,9 +232,8 @@ impl<'a> ScenarioTrace<'a> {
     }
 
     pub(super) fn record_coverage(&self, coverage: &mut Coverage) {
-        add_coverage(coverage, "queues", 1);
-        add_coverage(
-            coverage,
+        coverage.add_managed("queues", 1);
+        coverage.add_managed(
             "queues created below feature level 3",
             (!self.strict).into(),
         );
@@ -244,11 +242,10 @@ impl<'a> ScenarioTrace<'a> {
             .iter()
             .filter(|message| message.acknowledged_at.is_some())
         {
-            add_coverage(coverage, "messages acknowledged", 1);
+            coverage.add_managed("messages acknowledged", 1);
             let imported = matches!(message.plan.route, Route::Import | Route::ImportDead);
-            add_coverage(coverage, "messages imported", imported.into());
-            add_coverage(
-                coverage,
+            coverage.add_managed("messages imported", imported.into());
+            coverage.add_managed(
                 "messages scheduled",
                 (message.plan.route == Route::Schedule).into(),
             );
@@ -266,7 +263,7 @@ impl<'a> ScenarioTrace<'a> {
                 }
                 _ => "deliveries to webhooks",
             };
-            add_coverage(coverage, label, 1);
+            coverage.add_managed(label, 1);
         }
         let label = match self.operation_interval.and(self.scenario.operation) {
             Some(Operation::Move) => "operator moves",
@@ -277,6 +274,6 @@ impl<'a> ScenarioTrace<'a> {
             Some(Operation::Replace(_)) => "operator changes of consumers",
             None => return,
         };
-        add_coverage(coverage, label, 1);
+        coverage.add_managed(label, 1);
     }
 }

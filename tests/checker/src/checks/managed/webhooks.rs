@@ -1,7 +1,7 @@
 //! Checks M5: changes of a queue's consumer or a schedule's URL take effect, and the circuit breaker starves no
 //! message. The module `failures` checks that an outage costs no retries.
 
-use super::{add_coverage, trace::ScenarioTrace};
+use super::trace::ScenarioTrace;
 use crate::{
     Coverage, Finding, Invariant,
     history::{SECOND, managed::Event},
@@ -48,9 +48,8 @@ pub(super) fn check_url_changes(
                 change,
                 acknowledged,
             } => {
-                add_coverage(coverage, "URL changes of schedules", 1);
-                add_coverage(
-                    coverage,
+                coverage.add_managed("URL changes of schedules", 1);
+                coverage.add_managed(
                     "URL changes of schedules, unacknowledged",
                     (!acknowledged).into(),
                 );

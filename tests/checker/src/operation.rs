@@ -1,0 +1,64 @@
+//! The client operations of a run, and the connections that carried them.
+
+use crate::history::{Call, ClosedBy, Nanos, Reply};
+
+/// A client request and its outcome.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Operation {
+    /// The ID from the history, which is unique in the run.
+    pub id: u64,
+    /// The ID of the connection that sent the request.
+    pub connection: u64,
+    pub invoked_at: Nanos,
+    /// When the reply arrived or the client gave up. `Nanos::MAX` if the history ends first.
+    pub completed_at: Nanos,
+    pub call: Call,
+    pub outcome: Outcome,
+}
+
+impl Operation {
+    /// Returns the reply, or `None` if the outcome is unknown. `INTERNAL_ERROR` counts as unknown, because the command
+    /// may still be applied.
+    pub fn reply(&self) -> Option<&Reply> {
+        match &self.outcome {
+            Outcome::Replied(Reply::InternalError) | Outcome::Unknown(_) => None,
+            Outcome::Replied(reply) => Some(reply),
+        }
+    }
+
+    /// The latest time at which the operation can have taken effect. It is `Nanos::MAX` if the outcome is unknown.
+    pub fn latest_effect(&self) -> Nanos {
+        if self.reply().is_some() {
+            self.completed_at
+        } else {
+            Nanos::MAX
+        }
+    }
+
+    /// Whether the operation has a known outcome other than a refusal (see [`Reply::is_refusal`]).
+    pub fn is_acknowledged(&self) -> bool {
+        self.reply().is_some_and(|reply| !reply.is_refusal())
+    }
+}
+
+/// What the client learned about its request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Outcome {
+    Replied(Reply),
+    /// No reply arrived, for the given reason. The request may have taken effect, may do so later, or may never.
+    Unknown(String),
+}
+
+/// A client connection, which corresponds to one session of the cluster.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    /// The number of the workload client that opened the connection.
+    pub client: u32,
+    /// The name of the node that the client connected to.
+    pub node: String,
+    pub opened_at: Nanos,
+    /// When and by whom the connection was closed, if it was.
+    pub closed: Option<(Nanos, ClosedBy)>,
+    /// The connection's session cannot have ended before this time.
+    pub alive_until: Nanos,
+}
