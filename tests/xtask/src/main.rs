@@ -2,13 +2,15 @@
 //!
 //! They are written in Rust so that they run wherever the project builds.
 
+mod process;
 mod seeded;
 mod suite;
 mod tidy;
 
-use std::ffi::OsStr;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+pub(crate) use process::{cargo, command};
 
 const USAGE: &str = "usage: cargo xtask <command>
 
@@ -47,25 +49,4 @@ fn root() -> PathBuf {
         .ancestors()
         .find(|dir| dir.join("tests/xtask").is_dir());
     root.unwrap_or(&current_dir).to_path_buf()
-}
-
-fn cargo(root: &Path) -> Command {
-    command(
-        root,
-        std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()),
-    )
-}
-
-/// Creates a command that runs in the checkout's root, with no standard input.
-fn command(root: &Path, program: impl AsRef<OsStr>) -> Command {
-    let mut command = Command::new(program);
-    command.current_dir(root).stdin(Stdio::null());
-    // `cargo run` sets these for xtask. The build script of `ring` watches them, so passing them on would rebuild
-    // most of the workspace after every direct call of cargo.
-    for (name, _) in std::env::vars_os() {
-        if name == "CARGO_MANIFEST_DIR" || name.as_encoded_bytes().starts_with(b"CARGO_PKG_") {
-            command.env_remove(name);
-        }
-    }
-    command
 }

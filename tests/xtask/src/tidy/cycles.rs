@@ -137,8 +137,8 @@ mod tests {
     }
 
     #[test]
-    fn only_the_listed_crates_are_checked() {
-        for (name, count) in [("service", 1), ("node", 0)] {
+    fn every_crate_is_checked() {
+        for name in ["service", "node"] {
             let tree = Tree::from_files(&[
                 (
                     &format!("crates/{name}/src/lib.rs"),
@@ -146,7 +146,7 @@ mod tests {
                 ),
                 (&format!("crates/{name}/src/a.rs"), "struct A(super::R);"),
             ]);
-            assert_eq!(check(&tree).len(), count, "{name}");
+            assert_eq!(check(&tree).len(), 1, "{name}");
         }
     }
 
