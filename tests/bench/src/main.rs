@@ -15,6 +15,7 @@ mod measurement;
 mod pair;
 mod peers;
 mod plan;
+mod run;
 mod scale;
 mod servers;
 mod side_by_side;
@@ -35,7 +36,7 @@ struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Measure one running server or cluster.
-    Run(plan::RunArgs),
+    Run(run::RunArgs),
     /// Measure two running servers in alternating rounds, and print the ratio of their median rates.
     Pair(pair::PairArgs),
     /// Start a Trellis cluster and beanstalkd (without a binlog, with one, and syncing every write), and compare them.
@@ -50,7 +51,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Args::parse().command {
-        Command::Run(args) => plan::run(&args),
+        Command::Run(args) => run::run(&args),
         Command::Pair(args) => pair::run(&args),
         Command::SideBySide(args) => side_by_side::run(&args),
         Command::Peers(args) => peers::run(&args),

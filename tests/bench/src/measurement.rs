@@ -1,4 +1,4 @@
-//! The result of a run, and functions that read CPU and memory usage from `/proc`.
+//! The result of a run, medians over several runs, and functions that read CPU and memory usage from `/proc`.
 
 use std::collections::BTreeMap;
 
@@ -69,6 +69,35 @@ impl Latency {
             max_us: histogram.max() as f64 / 1e3,
         }
     }
+}
+
+/// Prints the run's failures to standard error. Returns true if there were none.
+pub(crate) fn report_failures(result: &RunResult) -> bool {
+    if result.failed > 0 {
+        eprintln!(
+            "{} operations FAILED, so the figures do not count. The first ones:",
+            result.failed
+        );
+        for failure in &result.failures {
+            eprintln!("  {failure}");
+        }
+    }
+    result.failed == 0
+}
+
+/// Returns the [`median`] of `metric` over `rounds`.
+pub(crate) fn median_by(rounds: &[RunResult], metric: impl Fn(&RunResult) -> f64) -> f64 {
+    median(rounds.iter().map(metric).collect())
+}
+
+/// Returns the median, or NaN if `values` is empty. For an even number of values it returns the lower of the middle
+/// two.
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values
+        .get(values.len().saturating_sub(1) / 2)
+        .copied()
+        .unwrap_or(f64::NAN)
 }
 
 /// Returns the machine's one-minute load average, or 0 if it cannot be read.

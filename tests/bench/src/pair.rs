@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 
-use crate::measurement::RunResult;
-use crate::plan::{Load, Plan, report_failures};
+use crate::measurement::{RunResult, median_by, report_failures};
+use crate::plan::{Load, Plan};
 use crate::{drive, table};
 
 /// The arguments of `trellis-bench pair`.
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &PairArgs) -> anyhow::Result<bool> {
 
     let rows = ["A", "B"].into_iter().zip(&rounds).map(|(name, results)| {
         let mut row = vec![name.to_owned()];
-        row.extend(median_cells(results));
+        row.extend(table::median_cells(results));
         row
     });
     print!(
@@ -71,35 +71,4 @@ pub(crate) fn run(args: &PairArgs) -> anyhow::Result<bool> {
             .with_context(|| format!("can't write {}", path.display()))?;
     }
     Ok(all_succeeded)
-}
-
-/// Returns four table cells, each a median over `rounds`: operations per second, and the p50, p99 and p99.9 latency of
-/// a whole operation.
-pub(crate) fn median_cells(rounds: &[RunResult]) -> Vec<String> {
-    let latency = |metric: fn(&crate::measurement::Latency) -> f64| {
-        table::format_micros(median_by(rounds, |round| {
-            table::main_latency(round).map_or(f64::NAN, metric)
-        }))
-    };
-    vec![
-        format!("{:.0}", median_by(rounds, |round| round.per_second)),
-        latency(|round| round.p50_us),
-        latency(|round| round.p99_us),
-        latency(|round| round.p999_us),
-    ]
-}
-
-/// Returns the [`median`] of `metric` over `rounds`.
-pub(crate) fn median_by(rounds: &[RunResult], metric: impl Fn(&RunResult) -> f64) -> f64 {
-    median(rounds.iter().map(metric).collect())
-}
-
-/// Returns the median, or NaN if `values` is empty. For an even number of values it returns the lower of the middle
-/// two.
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values
-        .get(values.len().saturating_sub(1) / 2)
-        .copied()
-        .unwrap_or(f64::NAN)
 }

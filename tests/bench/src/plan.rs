@@ -1,15 +1,12 @@
-//! The description of a load, its validation, and the `trellis-bench run` command.
+//! The description of a load, and its validation.
 
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 
 use crate::drive::{Protocol, SQS_BATCH_MAX};
-use crate::measurement::RunResult;
-use crate::{drive, table};
 
 /// The commands that make up one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
@@ -71,22 +68,6 @@ pub(crate) struct Load {
     /// Seconds without a reply after which the operations in flight count as failed.
     #[arg(long, default_value_t = 30.0)]
     pub(crate) patience: f64,
-}
-
-/// The arguments of `trellis-bench run`.
-#[derive(Debug, Args)]
-pub(crate) struct RunArgs {
-    /// A server's host:port. Repeat it for each node of a cluster.
-    #[arg(long = "target", required = true)]
-    targets: Vec<String>,
-    #[command(flatten)]
-    load: Load,
-    /// Write the result to this file as JSON. With `-`, print JSON instead of the table.
-    #[arg(long)]
-    json: Option<PathBuf>,
-    /// ID of a server process whose CPU usage is reported. Repeat it for each process.
-    #[arg(long = "watch-pid")]
-    watch_pids: Vec<u32>,
 }
 
 /// A validated load, with the addresses to send it to.
@@ -185,37 +166,4 @@ impl Plan {
     pub(crate) fn measured_duration(&self) -> Duration {
         Duration::from_secs_f64(self.load.seconds)
     }
-}
-
-/// Runs the load once and prints the result. Returns false if an operation failed.
-pub(crate) fn run(args: &RunArgs) -> anyhow::Result<bool> {
-    let plan = Plan::new(&args.targets, &args.load, &args.watch_pids)?;
-    let result = drive::run(&plan)?;
-    match &args.json {
-        Some(path) if path.as_os_str() == "-" => {
-            println!("{}", serde_json::to_string_pretty(&result)?)
-        }
-        path => {
-            print!("{}", table::format_run(&result));
-            if let Some(path) = path {
-                std::fs::write(path, serde_json::to_vec_pretty(&result)?)
-                    .with_context(|| format!("can't write {}", path.display()))?;
-            }
-        }
-    }
-    Ok(report_failures(&result))
-}
-
-/// Prints the run's failures to standard error. Returns true if there were none.
-pub(crate) fn report_failures(result: &RunResult) -> bool {
-    if result.failed > 0 {
-        eprintln!(
-            "{} operations FAILED, so the figures do not count. The first ones:",
-            result.failed
-        );
-        for failure in &result.failures {
-            eprintln!("  {failure}");
-        }
-    }
-    result.failed == 0
 }

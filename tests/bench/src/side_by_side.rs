@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::comparison::ComparisonArgs;
-use crate::measurement::RunResult;
-use crate::pair::{median_by, median_cells};
-use crate::plan::{Load, Mix, Plan, report_failures};
+use crate::measurement::{RunResult, median_by, report_failures};
+use crate::plan::{Load, Mix, Plan};
 use crate::servers::{Server, WorkDir};
 use crate::{disk, drive, table};
 
@@ -184,7 +183,7 @@ fn print_scenario(scenario: &Scenario, rounds: &[Vec<RunResult>]) {
     let rows = SERVER_NAMES.iter().enumerate().map(|(index, name)| {
         let results = &rounds[index];
         let mut row = vec![(*name).to_owned()];
-        row.extend(median_cells(results));
+        row.extend(table::median_cells(results));
         for baseline in [NO_LOG, SYNCED] {
             // In an open loop the rate is given, so a ratio of rates means nothing. The servers differ in latency
             // instead.

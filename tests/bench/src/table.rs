@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::measurement::{Latency, RunResult};
+use crate::measurement::{Latency, RunResult, median_by};
 use crate::plan::Mix;
 
 /// Formats one run as a heading, a table with a row for each step, and a summary line.
@@ -136,6 +136,22 @@ pub(crate) fn format_table(header: &[&str], rows: impl Iterator<Item = Vec<Strin
         text += &format_row(row);
     }
     text
+}
+
+/// Returns four table cells, each a median over `rounds`: operations per second, and the p50, p99 and p99.9 latency of
+/// a whole operation.
+pub(crate) fn median_cells(rounds: &[RunResult]) -> Vec<String> {
+    let latency = |metric: fn(&Latency) -> f64| {
+        format_micros(median_by(rounds, |round| {
+            main_latency(round).map_or(f64::NAN, metric)
+        }))
+    };
+    vec![
+        format!("{:.0}", median_by(rounds, |round| round.per_second)),
+        latency(|round| round.p50_us),
+        latency(|round| round.p99_us),
+        latency(|round| round.p999_us),
+    ]
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 use super::tally::{Step, Tally};
 use super::thread::{random_body, thread_cpu};
-use super::{Timing, nanos};
+use super::timing::{Timing, nanos};
 use crate::plan::{Mix, Plan};
 
 /// The fields of `etcdserverpb.PutRequest` that the benchmark uses.

@@ -17,6 +17,7 @@ mod etcd;
 mod pacer;
 mod tally;
 mod thread;
+mod timing;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Barrier};
@@ -34,15 +35,7 @@ use etcd::EtcdThread;
 use tally::Tally;
 use thread::DriverThread;
 pub(crate) use thread::random_body;
-
-/// The schedule of a run. `measure_start` and `measure_end` are nanoseconds since the threads started.
-#[derive(Clone, Copy, Debug)]
-struct Timing {
-    measure_start: u64,
-    measure_end: u64,
-    /// The nanoseconds without a reply after which the operations in flight count as failed.
-    timeout: u64,
-}
+use timing::{Timing, nanos};
 
 /// The driver of one thread.
 enum Driver {
@@ -182,10 +175,6 @@ pub(crate) fn check_serving(
         );
     }
     Ok(())
-}
-
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 fn sleep_until(deadline: Instant) {

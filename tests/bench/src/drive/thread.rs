@@ -18,7 +18,7 @@ use super::codec::{CodecOptions, Protocol, new_codec};
 use super::connection::Connection;
 use super::pacer::Pacer;
 use super::tally::Tally;
-use super::{Timing, nanos};
+use super::timing::{Timing, nanos};
 use crate::plan::{Mix, Plan};
 
 /// The most bytes read from a socket in one call.

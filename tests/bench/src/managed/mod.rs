@@ -3,6 +3,7 @@
 //! Each row of the table is the median of several pairs of runs: first the baseline, then the workload. A pair is
 //! repeated if it had too much *steal time*, in which the hypervisor ran other guests.
 
+mod options;
 mod sqs;
 mod webhooks;
 mod workload;
@@ -12,10 +13,10 @@ use std::path::PathBuf;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 
+use self::options::WorkloadArgs;
 use self::workload::{Sample, System, Workload};
-use crate::comparison::ComparisonArgs;
 use crate::drive::{Protocol, SQS_BATCH_MAX};
-use crate::pair::median;
+use crate::measurement::median;
 use crate::plan::Mix;
 use crate::servers::{Server, WorkDir};
 use crate::{machine, table};
@@ -26,10 +27,7 @@ use crate::{machine, table};
 #[command(args_override_self = true)]
 pub(crate) struct ManagedArgs {
     #[command(flatten)]
-    comparison: ComparisonArgs,
-    /// The number of messages that wait for webhooks.
-    #[arg(long, default_value_t = 100_000)]
-    backlog: usize,
+    workload: WorkloadArgs,
     /// Measure only these rows, such as `webhooks,sends`.
     #[arg(long, value_delimiter = ',', value_parser = ROWS.iter().chain(&SQS_ROWS).map(|row| row.id).collect::<Vec<_>>())]
     only: Vec<String>,
@@ -39,21 +37,9 @@ pub(crate) struct ManagedArgs {
     /// Give up on a row after this many consecutive pairs with steal time.
     #[arg(long, default_value_t = 5)]
     attempts: usize,
-    /// The `beanstalkd` binary.
-    #[arg(long, default_value = "beanstalkd")]
-    beanstalkd: PathBuf,
-    /// The `nats-server` binary.
-    #[arg(long, default_value = "nats-server")]
-    nats: PathBuf,
-    /// The `nginx` binary.
-    #[arg(long, default_value = "nginx")]
-    nginx: PathBuf,
     /// The directory of ElasticMQ's jar files. With it, the default rows are those for SQS.
     #[arg(long)]
     elasticmq: Option<PathBuf>,
-    /// Seconds of load on ElasticMQ before its first measurement.
-    #[arg(long, default_value_t = 100.0)]
-    jvm_warm_up: f64,
 }
 
 /// A row of the table: a workload and its baseline, each with its description.
@@ -178,10 +164,16 @@ type Pair = (Sample, Sample);
 
 /// Measures the rows and prints the table. Returns false if a row could not be measured.
 pub(crate) fn run(args: &ManagedArgs) -> anyhow::Result<bool> {
-    let comparison = &args.comparison;
+    let comparison = &args.workload.comparison;
     ensure!(comparison.rounds >= 1, "--rounds must be at least 1");
-    ensure!(args.backlog >= 1_000, "--backlog must be at least 1000");
-    ensure!(args.jvm_warm_up > 0.0, "--jvm-warm-up must be more than 0");
+    ensure!(
+        args.workload.backlog >= 1_000,
+        "--backlog must be at least 1000"
+    );
+    ensure!(
+        args.workload.jvm_warm_up > 0.0,
+        "--jvm-warm-up must be more than 0"
+    );
     let work_dir = WorkDir::new(&comparison.data_dir)?;
     println!("{}", machine::describe(&comparison.data_dir));
     println!("medians of {} pairs of runs\n", comparison.rounds);
@@ -231,9 +223,9 @@ fn measure_row(
     if !matches!(row.baseline.1, Workload::ElasticMq(_)) {
         *elasticmq = None;
     } else if let (None, Some(jars)) = (&elasticmq, &args.elasticmq) {
-        *elasticmq = Some(sqs::start_warm_elasticmq(jars, args, work_dir)?);
+        *elasticmq = Some(sqs::start_warm_elasticmq(jars, &args.workload, work_dir)?);
     }
-    (0..args.comparison.rounds)
+    (0..args.workload.comparison.rounds)
         .map(|_| measure_pair(row, args, work_dir, elasticmq.as_ref()))
         .collect()
 }
@@ -246,8 +238,11 @@ fn measure_pair(
 ) -> anyhow::Result<Pair> {
     for _ in 0..args.attempts {
         let (stolen_before, total_before) = cpu_ticks()?;
-        let baseline = row.baseline.1.measure(args, work_dir, elasticmq)?;
-        let subject = row.subject.1.measure(args, work_dir, elasticmq)?;
+        let baseline = row
+            .baseline
+            .1
+            .measure(&args.workload, work_dir, elasticmq)?;
+        let subject = row.subject.1.measure(&args.workload, work_dir, elasticmq)?;
         let (stolen, total) = cpu_ticks()?;
         let steal = 100.0 * (stolen - stolen_before) / (total - total_before);
         eprintln!(

@@ -7,9 +7,10 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 use ureq::Agent;
 
-use super::ManagedArgs;
+use super::options::WorkloadArgs;
 use crate::drive::{self, Protocol, SQS_BATCH_MAX};
-use crate::plan::{Load, Mix, Plan, report_failures};
+use crate::measurement::report_failures;
+use crate::plan::{Load, Mix, Plan};
 use crate::servers::{Server, WorkDir};
 
 const CONNECTIONS: usize = 64;
@@ -18,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The batch sizes of ElasticMQ's warm-up. They alternate, so that the JVM optimizes its code for both.
 const WARM_UP_BATCHES: [usize; 6] = [1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX];
 
-pub(super) fn load(args: &ManagedArgs, protocol: Protocol, batch: usize) -> Load {
+pub(super) fn load(args: &WorkloadArgs, protocol: Protocol, batch: usize) -> Load {
     Load {
         dialect: protocol,
         batch,
@@ -40,7 +41,7 @@ pub(super) fn measure_cycles(targets: &[String], load: &Load) -> anyhow::Result<
 /// Starts ElasticMQ and warms it up, because the JVM is slow until it has compiled the hot code.
 pub(super) fn start_warm_elasticmq(
     jars: &Path,
-    args: &ManagedArgs,
+    args: &WorkloadArgs,
     work_dir: &WorkDir,
 ) -> anyhow::Result<Server> {
     let server = Server::elasticmq(jars, &work_dir.launcher("elasticmq")?)?;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use ureq::Agent;
 
 use crate::drive::{random_body, send_body};
-use crate::pair::median;
+use crate::measurement::median;
 
 /// The most messages in one send.
 const BATCH_MESSAGES_MAX: usize = 100;

@@ -6,11 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde::Serialize;
 
+use super::options::WorkloadArgs;
+use super::sqs;
 use super::webhooks::{self, Api, Backlog};
-use super::{ManagedArgs, sqs};
 use crate::drive::{self, Protocol};
-use crate::measurement::{RunResult, peak_rss_bytes};
-use crate::plan::{Load, Mix, Plan, report_failures};
+use crate::measurement::{RunResult, peak_rss_bytes, report_failures};
+use crate::plan::{Load, Mix, Plan};
 use crate::servers::{NatsSync, Server, WorkDir, free_ports};
 
 /// In `trellis local`, a node's HTTP API port is its beanstalkd port plus this offset.
@@ -67,7 +68,7 @@ impl Workload {
 
     pub(super) fn measure(
         self,
-        args: &ManagedArgs,
+        args: &WorkloadArgs,
         work_dir: &WorkDir,
         elasticmq: Option<&Server>,
     ) -> anyhow::Result<Sample> {
@@ -81,7 +82,7 @@ impl Workload {
         Ok(Sample { value, peak_bytes })
     }
 
-    fn start(self, args: &ManagedArgs, work_dir: &WorkDir) -> anyhow::Result<Server> {
+    fn start(self, args: &WorkloadArgs, work_dir: &WorkDir) -> anyhow::Result<Server> {
         let (program, nodes) = (&args.comparison.trellis, args.comparison.nodes);
         match self {
             Self::Batches(Protocol::Nats) => {
@@ -98,7 +99,7 @@ impl Workload {
         }
     }
 
-    fn run(self, args: &ManagedArgs, work_dir: &WorkDir, server: &Server) -> anyhow::Result<f64> {
+    fn run(self, args: &WorkloadArgs, work_dir: &WorkDir, server: &Server) -> anyhow::Result<f64> {
         let comparison = &args.comparison;
         let duration = Duration::from_secs_f64(comparison.seconds);
         let targets = |protocol| match protocol {

@@ -25,8 +25,8 @@ use self::peer::Peer;
 use self::peer_server::PeerServer;
 use self::result::{HEADER, PeerResult, table_row};
 use crate::comparison::ComparisonArgs;
-use crate::measurement::{RunResult, cpu_seconds};
-use crate::plan::{Load, Plan, report_failures};
+use crate::measurement::{RunResult, cpu_seconds, report_failures};
+use crate::plan::{Load, Plan};
 use crate::servers::{Launcher, Server, WorkDir, program_version};
 use crate::{disk, drive, machine, table};
 

@@ -5,8 +5,7 @@ use serde::Serialize;
 use super::load_spec::LoadSpec;
 use super::peer::Peer;
 use crate::disk;
-use crate::measurement::{Latency, RunResult};
-use crate::pair::median_by;
+use crate::measurement::{Latency, RunResult, median_by};
 use crate::table;
 
 /// The alternating rounds of a peer and Trellis under one load.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use trellis_types::TubeName;
 
-use super::ExperimentContext;
 use super::client::{Client, delete_many, put_many};
 use super::cluster::{growth, largest};
+use super::context::ExperimentContext;
 use super::progress::Progress;
 use super::verdict::{Verdict, format_bytes};
 

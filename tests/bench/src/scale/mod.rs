@@ -8,59 +8,20 @@ mod backlog;
 mod client;
 mod cluster;
 mod connections;
+mod context;
 mod progress;
 mod storms;
 mod traffic;
 mod verdict;
 
-use std::path::PathBuf;
-
 use anyhow::Context;
-use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use self::cluster::Cluster;
+use self::context::ExperimentContext;
+pub(crate) use self::context::ScaleArgs;
 use self::verdict::Verdict;
 use crate::servers::WorkDir;
 use crate::{disk, machine, table};
-
-/// The arguments of `trellis-bench scale`.
-#[derive(Debug, Args)]
-pub(crate) struct ScaleArgs {
-    /// The `trellis` binary.
-    #[arg(long, default_value = "trellis")]
-    trellis: PathBuf,
-    /// Experiments to run, separated by spaces or commas. The default is all of them, and `list` prints their names.
-    #[arg(long, default_value = "")]
-    only: String,
-    /// Number of tubes in the `tubes` experiment.
-    #[arg(long, default_value_t = 30_000)]
-    tubes: usize,
-    /// Number of blocked connections in the `waiting` experiment.
-    #[arg(long, default_value_t = 10_000)]
-    waiting: usize,
-    /// Number of jobs in the `ready` experiment. If it is above 1,000,000, that size is measured too.
-    #[arg(long, default_value_t = 1_000_000)]
-    jobs: u64,
-    /// Number of jobs that become due, and that are kicked, in the `storms` experiment.
-    #[arg(long, default_value_t = 1_000_000)]
-    storm: u64,
-    /// Number of jobs that the `gone` experiment puts and deletes. Its target assumes 5,000,000.
-    #[arg(long, default_value_t = 5_000_000)]
-    gone: u64,
-    /// Duration of the `churn` experiment in minutes. Its target assumes 10.
-    #[arg(long, default_value_t = 2.0)]
-    minutes: f64,
-    /// Directory for the servers' data. It should be on the disk that you want to measure, not in memory.
-    #[arg(long, default_value = "data/bench")]
-    data_dir: PathBuf,
-    /// Number of nodes in the cluster.
-    #[arg(long, default_value_t = 3)]
-    nodes: u16,
-    /// Write the results to this file as JSON.
-    #[arg(long)]
-    json: Option<PathBuf>,
-}
 
 type Experiment = fn(&ExperimentContext) -> anyhow::Result<Vec<Verdict>>;
 /// Estimates the seconds that an experiment takes on two otherwise idle cores.
@@ -93,20 +54,6 @@ const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
 /// An estimate of a job's disk usage on all nodes together, in a large backlog. It covers the log, the stored state,
 /// and a snapshot that retains files which compaction has replaced.
 const DISK_BYTES_PER_JOB: f64 = 1_600.0;
-
-/// The arguments and the working directory that an experiment uses.
-struct ExperimentContext<'a> {
-    args: &'a ScaleArgs,
-    work_dir: &'a WorkDir,
-}
-
-impl ExperimentContext<'_> {
-    /// Starts a new cluster. `settings` are `key=value` pairs that override the defaults.
-    fn start_cluster(&self, name: &str, settings: &[&str]) -> anyhow::Result<Cluster> {
-        let launcher = self.work_dir.launcher(name)?;
-        Cluster::start(&self.args.trellis, self.args.nodes, launcher, settings)
-    }
-}
 
 /// Runs the selected experiments and prints their results. Returns false if an experiment could not be completed. A
 /// missed target is only printed.

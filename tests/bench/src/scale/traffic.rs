@@ -6,9 +6,9 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use trellis_types::TubeName;
 
-use super::ExperimentContext;
 use super::client::put_many;
 use super::cluster::{closed_loop, growth, largest};
+use super::context::ExperimentContext;
 use super::progress::Progress;
 use super::verdict::{Verdict, format_bytes};
 use crate::plan::{Load, Mix};

@@ -7,6 +7,7 @@
 mod beanstalkd;
 mod elasticmq;
 mod etcd;
+mod launcher;
 mod nats;
 mod nginx;
 mod rabbitmq;
@@ -25,6 +26,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::drive::{self, Protocol};
 
+pub(crate) use launcher::Launcher;
 pub(crate) use nats::SyncPolicy as NatsSync;
 pub(crate) use work_dir::WorkDir;
 
@@ -36,52 +38,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(240);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout within one attempt to check whether a server is serving.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The paths for one server, and the builder of its commands.
-#[derive(Clone, Debug)]
-pub(crate) struct Launcher {
-    /// The directory for the server's data and configuration files. It is empty when the launcher is created.
-    pub(crate) dir: PathBuf,
-    /// The file for the server's standard output and error. It is truncated whenever the server starts.
-    pub(crate) log: PathBuf,
-    /// If set, the server runs under `strace`, which writes its sync calls with timestamps to this file. This slows the
-    /// server down.
-    pub(crate) trace: Option<PathBuf>,
-    /// The path of the [`WorkDir`] that contains `dir`.
-    work_dir: PathBuf,
-}
-
-impl Launcher {
-    /// Enables tracing of the server's sync calls.
-    pub(crate) fn traced(mut self) -> Self {
-        self.trace = Some(self.dir.join("trace"));
-        self
-    }
-
-    /// Returns a command that runs `program`, under `strace` if tracing is enabled. The process receives `SIGTERM` when
-    /// the benchmark exits, even if the benchmark is killed.
-    fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "TERM"]);
-        if let Some(trace) = &self.trace {
-            // With `-D`, the server remains the benchmark's direct child. With `--seccomp-bpf`, strace stops it only at
-            // the traced calls.
-            command.args(["strace", "-D", "-f", "--seccomp-bpf", "-qq", "-ttt"]);
-            command.args(["-e", "trace=fsync,fdatasync,sync_file_range,msync"]);
-            command.args(["-e", "signal=none", "-o"]).arg(trace);
-        }
-        command.arg(program);
-        command
-    }
-
-    /// Creates a subdirectory of the server's directory, and returns its path.
-    fn create_subdir(&self, name: &str) -> anyhow::Result<PathBuf> {
-        let path = self.dir.join(name);
-        std::fs::create_dir_all(&path)
-            .with_context(|| format!("can't create {}", path.display()))?;
-        Ok(path)
-    }
-}
 
 /// A running server or cluster. Dropping it stops its processes.
 #[derive(Debug)]

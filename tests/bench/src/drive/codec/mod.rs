@@ -6,6 +6,7 @@
 mod amqp;
 mod batched;
 mod beanstalk;
+mod factory;
 mod http;
 mod nats;
 mod redis;
@@ -18,14 +19,8 @@ use bytes::BytesMut;
 use clap::ValueEnum;
 use trellis_wire::beanstalk::{Reply, Request};
 
-use self::amqp::Amqp;
-use self::batched::Batched;
-use self::beanstalk::Beanstalk;
-use self::http::Http;
+pub(super) use self::factory::new_codec;
 pub(crate) use self::http::send_body;
-use self::nats::Nats;
-use self::redis::Redis;
-use self::sqs::Sqs;
 
 /// The most messages that one SQS request can carry.
 pub(crate) const SQS_BATCH_MAX: usize = 10;
@@ -89,20 +84,4 @@ impl Default for CodecOptions {
             batch: 1,
         }
     }
-}
-
-/// Creates a codec for `protocol`. Returns `None` for etcd, which has its own driver.
-pub(super) fn new_codec(protocol: Protocol, options: CodecOptions) -> Option<Box<dyn Codec>> {
-    Some(match protocol {
-        Protocol::Beanstalk => Box::new(Beanstalk::new()),
-        Protocol::Redis => Box::new(Redis::new(options)),
-        Protocol::Http => Box::new(Http::new(options)),
-        Protocol::Sqs => Box::new(Sqs::new(options)),
-        Protocol::Nats if options.batch > 1 => {
-            Box::new(Batched::new(Nats::new(options), options.batch))
-        }
-        Protocol::Nats => Box::new(Nats::new(options)),
-        Protocol::Amqp => Box::new(Amqp::new(options)),
-        Protocol::Etcd => return None,
-    })
 }
