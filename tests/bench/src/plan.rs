@@ -45,7 +45,7 @@ pub(crate) struct Load {
     /// Number of tubes, assigned round-robin to the connections. With `delivery`, each pair has its own tube.
     #[arg(long, default_value_t = 1)]
     pub(crate) tubes: usize,
-    /// Use this tube or queue instead of a new one.
+    /// Use this tube or queue instead of a new one. With `delivery`, this requires `--connections 1`.
     #[arg(long, conflicts_with = "tubes")]
     pub(crate) tube: Option<String>,
     /// Switch tubes before each put, among this many named roam-0, roam-1, and so on. 0 disables this. Requires `--mix
@@ -126,6 +126,11 @@ impl Plan {
             load.roam == 0 || (load.mix == Mix::Put && load.dialect == Protocol::Beanstalk),
             "--roam goes with --mix put and beanstalkd's protocol"
         );
+        // In a shared tube, a worker would receive the jobs of other pairs.
+        ensure!(
+            load.tube.is_none() || load.mix != Mix::Delivery || load.connections == 1,
+            "--tube with --mix delivery requires --connections 1, because each pair needs its own tube"
+        );
         if load.dialect == Protocol::Etcd {
             ensure!(
                 load.mix != Mix::Delivery && load.rate.is_none(),
@@ -165,5 +170,28 @@ impl Plan {
 
     pub(crate) fn measured_duration(&self) -> Duration {
         Duration::from_secs_f64(self.load.seconds)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        load: Load,
+    }
+
+    #[test]
+    fn delivery_pairs_cannot_share_a_tube() {
+        let plan = |pairs| {
+            let args = ["bench", "--mix", "delivery", "--tube", "t", "-c", pairs];
+            Plan::new(&[], &CommandLine::parse_from(args).load, &[])
+        };
+        assert!(plan("1").is_ok());
+        assert!(plan("2").is_err());
     }
 }

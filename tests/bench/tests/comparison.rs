@@ -184,3 +184,13 @@ fn a_failed_server_start_is_reported_and_the_next_load_runs() {
         "{stdout}"
     );
 }
+
+#[test]
+fn scale_lists_its_experiments() {
+    let output = Command::new(env!("CARGO_BIN_EXE_trellis-bench"))
+        .args(["scale", "--only", "list"])
+        .output()
+        .expect("the benchmark runs");
+    assert!(output.status.success(), "{output:?}");
+    assert!(output.stdout.starts_with(b"tubes\nwaiting\n"), "{output:?}");
+}

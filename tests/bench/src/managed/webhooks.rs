@@ -166,10 +166,15 @@ pub(super) fn drain_rate(
         remaining_at_end < remaining_at_start,
         "{remaining_at_start} of {total} messages were left at the start of the measurement, and as many at its end"
     );
-    // A message that is dropped after failed deliveries also leaves the backlog. Check the first queue for such
-    // failures.
-    let totals = &api.call("GET", "queues/hooks-0/stats", "")?["totals"];
-    ensure!(totals["failed"] == 0, "deliveries failed: {totals}");
+    // A message that is dropped after failed deliveries also leaves the backlog. Check every queue for such failures.
+    in_parallel(backlog.queues, |number| {
+        let totals = &api.call("GET", &format!("queues/hooks-{number}/stats"), "")?["totals"];
+        ensure!(
+            totals["failed"] == 0,
+            "deliveries from hooks-{number} failed: {totals}"
+        );
+        Ok(())
+    })?;
     Ok((remaining_at_start - remaining_at_end) as f64 / (end - start).as_secs_f64())
 }
 

@@ -68,7 +68,7 @@ fn measure_ready_jobs(context: &ExperimentContext, count: u64) -> anyhow::Result
     };
     Ok(vec![
         Verdict::without_target(
-            format!("{count} puts over 3 connections"),
+            format!("{count} puts over {} connections", context.args.nodes),
             format!("{:.0}/s", count as f64 / fill_time.as_secs_f64()),
         ),
         Verdict::new(

@@ -63,9 +63,12 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
         .split([' ', ','])
         .filter(|item| !item.is_empty())
         .collect();
-    let is_known = |item: &&str| EXPERIMENTS.iter().any(|(name, ..)| name == item);
-    if let Some(unknown) = requested.iter().find(|item| !is_known(item)) {
-        let names: Vec<&str> = EXPERIMENTS.iter().map(|(name, ..)| *name).collect();
+    let names: Vec<&str> = EXPERIMENTS.iter().map(|(name, ..)| *name).collect();
+    if requested == ["list"] {
+        println!("{}", names.join("\n"));
+        return Ok(true);
+    }
+    if let Some(unknown) = requested.iter().find(|item| !names.contains(item)) {
         anyhow::bail!("--only names '{unknown}'; known are {}", names.join(", "));
     }
     raise_open_files_limit()?;
