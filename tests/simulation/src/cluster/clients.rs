@@ -18,8 +18,7 @@ use trellis_testkit::recording::{
 
 use super::{
     host::WALL_START_MS,
-    net::{CLIENT_HOST, Net, Port},
-    socket::Socket,
+    net::{CLIENT_HOST, Net, Port, Socket},
     webhooks::Receivers,
 };
 

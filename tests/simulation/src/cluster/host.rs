@@ -33,9 +33,8 @@ use trellis_types::NodeId;
 use super::{
     disk::SimDisk,
     duplication::DuplicatingTransport,
-    net::{HostId, Net, Port},
+    net::{HostId, Net, Port, frontend_stream},
     peer_network::SimNetwork,
-    socket::frontend_stream,
 };
 
 /// The wall clock time at the start of a run: 2026-01-01, in milliseconds since the Unix epoch.

@@ -31,14 +31,12 @@ mod disk;
 mod duplication;
 mod fault;
 mod host;
-mod link;
 mod nemesis;
 mod net;
 mod peer_network;
 mod restore;
 mod run;
 mod seeds;
-mod socket;
 mod webhooks;
 mod world;
 

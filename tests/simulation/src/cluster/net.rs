@@ -12,24 +12,25 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::Arc,
-    task::{Context, Waker},
+    task::Waker,
 };
 
-use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{
-    link::{Link, LinkQuality},
-    socket::Socket,
+use self::{
+    link::Link,
+    packet::{Packet, PacketKind, TcpConnectionId},
+    socket_state::{BROKEN, HUNG_UP, READ, SocketState, WRITE},
 };
+pub(super) use self::{link::LinkQuality, packet::HostId, socket::frontend_stream};
 
+mod link;
+mod packet;
+mod socket;
 mod socket_ops;
-
-/// Identifies the host of a node, or the one host of all clients.
-pub(super) type HostId = u32;
-pub(super) type TcpConnectionId = u64;
+mod socket_state;
 
 /// The host on which all clients run.
 pub(super) const CLIENT_HOST: HostId = 1_000;
@@ -52,6 +53,24 @@ pub(super) enum Port {
 /// A handle to the network, which also keeps the simulated time in milliseconds. Clones share the network.
 #[derive(Clone)]
 pub(super) struct Net(Arc<Mutex<NetState>>);
+
+/// One end of a simulated TCP connection. Dropping it closes that end.
+pub(super) struct Socket {
+    net: Net,
+    connection: TcpConnectionId,
+    /// 0 for the end that connected, and 1 for the end that accepted.
+    side: usize,
+}
+
+impl Socket {
+    fn new(net: Net, connection: TcpConnectionId, side: usize) -> Self {
+        Self {
+            net,
+            connection,
+            side,
+        }
+    }
+}
 
 struct NetState {
     now: u64,
@@ -85,50 +104,6 @@ struct TcpConnection {
     sides: [SocketState; 2],
 }
 
-/// The state of one end of a connection.
-struct SocketState {
-    host: HostId,
-    /// Whether a process has this socket open.
-    open: bool,
-    /// Whether this side has shut down writing.
-    write_closed: bool,
-    received: BytesMut,
-    /// The number of bytes that have been sent to this side and have not arrived.
-    bytes_in_flight: usize,
-    /// The arrival time of the latest ordered packet to this side. Later ones do not arrive before it.
-    last_arrival_ms: u64,
-    /// Whether the peer's FIN has arrived, so that no more data will follow.
-    fin_received: bool,
-    reset_received: bool,
-    /// The waiting tasks, indexed by `READ`, `WRITE`, `HUNG_UP` and `BROKEN`.
-    wakers: [Option<Waker>; 4],
-}
-
-const READ: usize = 0;
-const WRITE: usize = 1;
-const HUNG_UP: usize = 2;
-const BROKEN: usize = 3;
-
-/// A packet in flight from one host to another.
-#[derive(Clone, Debug)]
-pub(super) struct Packet {
-    from: HostId,
-    to: HostId,
-    connection: TcpConnectionId,
-    kind: PacketKind,
-}
-
-/// The content of a packet. A `usize` is the index of the side that receives it.
-#[derive(Clone, Debug)]
-enum PacketKind {
-    Syn,
-    SynAck,
-    Refused,
-    Data(usize, Bytes),
-    Fin(usize),
-    Reset(usize),
-}
-
 /// The wakeups and new sockets to deliver after the network's mutex is released.
 #[derive(Default)]
 struct Notifications {
@@ -153,32 +128,6 @@ impl Notifications {
             let socket = result.map(|connection| Socket::new(net.clone(), connection, 0));
             drop(caller.send(socket));
         }
-    }
-}
-
-impl SocketState {
-    fn new(host: HostId) -> Self {
-        Self {
-            host,
-            open: false,
-            write_closed: false,
-            received: BytesMut::new(),
-            bytes_in_flight: 0,
-            last_arrival_ms: 0,
-            fin_received: false,
-            reset_received: false,
-            wakers: Default::default(),
-        }
-    }
-
-    fn wake(&mut self, which: &[usize], notifications: &mut Notifications) {
-        for which in which {
-            notifications.wakers.extend(self.wakers[*which].take());
-        }
-    }
-
-    fn register_waker(&mut self, slot: usize, context: &Context<'_>) {
-        self.wakers[slot] = Some(context.waker().clone());
     }
 }
 
@@ -303,7 +252,7 @@ impl NetState {
                 side.bytes_in_flight -= bytes.len();
                 if side.open {
                     side.received.extend_from_slice(&bytes);
-                    side.wake(&[READ], notifications);
+                    side.wake(&[READ], &mut notifications.wakers);
                 } else {
                     self.send_from_kernel(to, from, id, PacketKind::Reset(1 - to_side));
                 }
@@ -311,12 +260,12 @@ impl NetState {
             PacketKind::Fin(to_side) => {
                 let side = &mut connection.sides[to_side];
                 side.fin_received = true;
-                side.wake(&[READ, HUNG_UP], notifications);
+                side.wake(&[READ, HUNG_UP], &mut notifications.wakers);
             }
             PacketKind::Reset(to_side) => {
                 let side = &mut connection.sides[to_side];
                 side.reset_received = true;
-                side.wake(&[READ, WRITE, HUNG_UP, BROKEN], notifications);
+                side.wake(&[READ, WRITE, HUNG_UP, BROKEN], &mut notifications.wakers);
             }
         }
     }

@@ -8,12 +8,14 @@ use std::{
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    BROKEN, HUNG_UP, Net, Notifications, PacketKind, READ, TcpConnection, TcpConnectionId,
-    WINDOW_BYTES, WRITE, reset_error,
+    Net, Notifications, TcpConnection, WINDOW_BYTES,
+    packet::{PacketKind, TcpConnectionId},
+    reset_error,
+    socket_state::{BROKEN, HUNG_UP, READ, WRITE},
 };
 
 impl Net {
-    pub(in crate::cluster) fn read(
+    pub(super) fn read(
         &self,
         connection: TcpConnectionId,
         side: usize,
@@ -38,14 +40,14 @@ impl Net {
             }
             let count = socket.received.len().min(max);
             buffer.extend_from_slice(&socket.received.split_to(count));
-            connection.sides[1 - side].wake(&[WRITE], &mut notifications);
+            connection.sides[1 - side].wake(&[WRITE], &mut notifications.wakers);
             count
         };
         notifications.deliver(self);
         Ok(count)
     }
 
-    pub(in crate::cluster) fn write(
+    pub(super) fn write(
         &self,
         id: TcpConnectionId,
         side: usize,
@@ -80,7 +82,7 @@ impl Net {
         Ok(count)
     }
 
-    pub(in crate::cluster) fn shutdown_write(&self, id: TcpConnectionId, side: usize) {
+    pub(super) fn shutdown_write(&self, id: TcpConnectionId, side: usize) {
         let mut state = self.0.lock();
         let Some(connection) = state.connections.get_mut(&id) else {
             return;
@@ -92,7 +94,7 @@ impl Net {
         state.send_from_process(from, to, id, PacketKind::Fin(1 - side));
     }
 
-    pub(in crate::cluster) fn close(&self, id: TcpConnectionId, side: usize) {
+    pub(super) fn close(&self, id: TcpConnectionId, side: usize) {
         self.shutdown_write(id, side);
         let mut state = self.0.lock();
         if let Some(connection) = state.connections.get_mut(&id) {
@@ -126,7 +128,7 @@ impl Net {
         }
     }
 
-    pub(in crate::cluster) fn poll_readable(
+    pub(super) fn poll_readable(
         &self,
         connection: TcpConnectionId,
         side: usize,
@@ -138,7 +140,7 @@ impl Net {
         })
     }
 
-    pub(in crate::cluster) fn poll_writable(
+    pub(super) fn poll_writable(
         &self,
         connection: TcpConnectionId,
         side: usize,
@@ -152,7 +154,7 @@ impl Net {
     }
 
     /// Waits for the peer's FIN or a reset. The result is true for a reset.
-    pub(in crate::cluster) fn poll_hung_up(
+    pub(super) fn poll_hung_up(
         &self,
         connection: TcpConnectionId,
         side: usize,
@@ -164,7 +166,7 @@ impl Net {
         })
     }
 
-    pub(in crate::cluster) fn poll_broken(
+    pub(super) fn poll_broken(
         &self,
         connection: TcpConnectionId,
         side: usize,

@@ -1,6 +1,8 @@
 //! Tests of the simulated network's delivery, partitions and crashes.
 
-use std::task::Waker;
+use std::task::{Context, Waker};
+
+use bytes::BytesMut;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use rand::{RngExt, rngs::StdRng};
 
-use super::net::Packet;
+use super::packet::Packet;
 
 /// The link from one host to another. The opposite direction is a separate link.
 #[derive(Default)]
@@ -15,13 +15,13 @@ pub(super) struct Link {
 
 /// The latency and loss rate of a link.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LinkQuality {
+pub(in crate::cluster) struct LinkQuality {
     /// The minimum latency.
-    pub(super) base_ms: u64,
+    pub(in crate::cluster) base_ms: u64,
     /// The maximum extra latency, chosen separately for each packet.
-    pub(super) jitter_ms: u64,
+    pub(in crate::cluster) jitter_ms: u64,
     /// The probability of losing a packet, per thousand. A loss appears as the delay of a TCP retransmission.
-    pub(super) lost_permille: u32,
+    pub(in crate::cluster) lost_permille: u32,
 }
 
 /// TCP's minimum retransmission timeout. It doubles with each further loss of a packet.

@@ -1,4 +1,4 @@
-//! A simulated socket, with the I/O traits of tokio and of the beanstalkd frontend.
+//! Implements the I/O traits of tokio and of the beanstalkd frontend for a simulated [`Socket`].
 
 use std::{
     fmt, io,
@@ -11,29 +11,11 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use trellis_beanstalk::Stream;
 
-use super::net::{Net, TcpConnectionId};
-
-/// One end of a simulated TCP connection. Dropping it closes that end.
-pub(super) struct Socket {
-    net: Net,
-    connection: TcpConnectionId,
-    /// 0 for the end that connected, and 1 for the end that accepted.
-    side: usize,
-}
-
-impl Socket {
-    pub(super) fn new(net: Net, connection: TcpConnectionId, side: usize) -> Self {
-        Self {
-            net,
-            connection,
-            side,
-        }
-    }
-}
+use super::Socket;
 
 impl fmt::Debug for Socket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "End({}.{})", self.connection, self.side)
+        write!(f, "Socket({}.{})", self.connection, self.side)
     }
 }
 
@@ -128,6 +110,6 @@ impl Stream for Socket {
 }
 
 /// Converts a socket to the stream type that the beanstalkd frontend accepts.
-pub(super) fn frontend_stream(socket: Socket) -> Arc<dyn Stream> {
+pub(in crate::cluster) fn frontend_stream(socket: Socket) -> Arc<dyn Stream> {
     Arc::new(socket)
 }
