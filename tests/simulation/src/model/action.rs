@@ -1,5 +1,7 @@
 //! The transitions of the model, and the conditions under which each is enabled.
 
+use trellis_queue::{Entry, EntryContent, LeaderCommand};
+
 use super::{
     Rule,
     setup::{CLIENTS, NODES, Setup},
@@ -371,7 +373,7 @@ impl World {
             .machine
             .next_due()
             .is_some_and(|due| due <= self.cluster_time());
-        if due && !self.is_pending(node, "Tick") {
+        if due && !self.is_pending(node, &LeaderCommand::Tick) {
             actions.push(Action::Tick(node));
         }
     }
@@ -400,7 +402,7 @@ impl World {
             }
             if let Some(stream) = served_stream {
                 let epoch = stream.incarnation.epoch.0;
-                let open_command = format!("OpenIncarnation({:?})", stream.incarnation);
+                let open_command = LeaderCommand::OpenIncarnation(stream.incarnation);
                 if epoch > highest_epoch && !self.is_pending(leader, &open_command) {
                     actions.push(Action::ProposeOpen(leader, node));
                 }
@@ -433,19 +435,19 @@ impl World {
             if leadership.live[node] {
                 let needs_resume = view.suspended || leadership.leases.is_revoked(incarnation);
                 if needs_resume
-                    && !self.is_pending(leader, &format!("ResumeIncarnation({incarnation:?})"))
+                    && !self.is_pending(leader, &LeaderCommand::ResumeIncarnation(incarnation))
                 {
                     actions.push(Action::Resume(leader, node));
                 }
             } else if !draining {
                 if !view.suspended
                     && self.faults_left.suspensions > 0
-                    && !self.is_pending(leader, &format!("SuspendIncarnation({incarnation:?})"))
+                    && !self.is_pending(leader, &LeaderCommand::SuspendIncarnation(incarnation))
                 {
                     actions.push(Action::Suspend(leader, node));
                 }
                 if self.faults_left.expiries > 0
-                    && !self.is_pending(leader, &format!("ExpireIncarnation({incarnation:?})"))
+                    && !self.is_pending(leader, &LeaderCommand::ExpireIncarnation(incarnation))
                 {
                     actions.push(Action::Expire(leader, node));
                 }
@@ -453,14 +455,12 @@ impl World {
         }
     }
 
-    /// Returns whether the leader's log has an unapplied leader command whose `Debug` output is `debug_text`.
-    fn is_pending(&self, leader: usize, debug_text: &str) -> bool {
+    /// Returns whether the leader's log contains `command` in an unapplied entry.
+    fn is_pending(&self, leader: usize, command: &LeaderCommand) -> bool {
         let node_state = &self.nodes[leader];
-        let contains_command = |entry: &trellis_queue::Entry| match &entry.content {
-            trellis_queue::EntryContent::Leader(commands) => commands
-                .iter()
-                .any(|command| format!("{command:?}") == debug_text),
-            trellis_queue::EntryContent::Batches(_) => false,
+        let contains_command = |entry: &Entry| match &entry.content {
+            EntryContent::Leader(commands) => commands.contains(command),
+            EntryContent::Batches(_) => false,
         };
         node_state
             .suffix
