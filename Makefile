@@ -64,7 +64,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
   memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
-  sim              Simulate whole nodes with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
+  sim              Simulate a cluster with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
   soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
   chaos            Inject faults into real clusters; 20 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
                    faults; STORY=name for one scenario, STORY=groups:name to run it with two groups)
@@ -276,7 +276,7 @@ model:
 sim:
 	@$(INSTALL) build
 	@$(call driver,trellis-sim)
-	@. tests/scripts/cache.sh; mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/fast/trellis-sim" whole \
+	@. tests/scripts/cache.sh; mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/fast/trellis-sim" cluster \
 		$(if $(filter command,$(origin SEED)),--seed $(SEED),--seeds $(or $(SEEDS),1..50) --results "$$BUILD_CACHE/results/sim.jsonl") \
 		$(if $(filter command,$(origin SECONDS)),--seconds $(SECONDS)) --histories "$$BUILD_CACHE/kept/sim" $(SIM)
 

@@ -1,10 +1,10 @@
-//! Compiles `chance/chance.c`, which makes the system's randomness and clocks deterministic, and links it only into the
+//! Compiles `determinism.c`, which makes the system's randomness and clocks deterministic, and links it only into the
 //! `trellis-sim` binary.
 
 fn main() {
-    println!("cargo:rerun-if-changed=chance/chance.c");
+    println!("cargo:rerun-if-changed=determinism.c");
     for object in cc::Build::new()
-        .file("chance/chance.c")
+        .file("determinism.c")
         .warnings_into_errors(true)
         .compile_intermediates()
     {

@@ -1,4 +1,4 @@
-//! The `trellis-sim` command. Its subcommand `model` runs the model checker (`trellis_sim::model`), and `whole` runs
+//! The `trellis-sim` command. Its subcommand `model` runs the model checker (`trellis_sim::model`), and `cluster` runs
 //! the cluster simulation (`trellis_sim::cluster`).
 
 use std::{ops::RangeInclusive, path::PathBuf, process::ExitCode, time::Duration};
@@ -13,7 +13,7 @@ use trellis_sim::{
 #[command(name = "trellis-sim", about, version)]
 struct Arguments {
     #[command(subcommand)]
-    what: Mode,
+    mode: Mode,
 }
 
 #[derive(Subcommand)]
@@ -22,7 +22,8 @@ enum Mode {
     #[command(subcommand)]
     Model(ModelCommand),
     /// Simulate a cluster with faults. Exits with 1 for a violation, and with 2 if a single run is inconclusive
-    Whole(ClusterArgs),
+    #[command(alias = "whole")]
+    Cluster(ClusterArgs),
 }
 
 #[derive(clap::Args)]
@@ -106,9 +107,9 @@ enum ModelCommand {
 }
 
 fn main() -> ExitCode {
-    let command = match Arguments::parse().what {
+    let command = match Arguments::parse().mode {
         Mode::Model(command) => command,
-        Mode::Whole(args) => return simulate_cluster(args),
+        Mode::Cluster(args) => return simulate_cluster(args),
     };
     let passed = match command {
         ModelCommand::Exhaustive {
@@ -174,7 +175,7 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
         };
     }
     let seed = args.seed.unwrap_or(1);
-    if std::env::var_os("TRELLIS_SIM_CHANCE").is_none() {
+    if std::env::var_os("TRELLIS_SIM_SEED").is_none() {
         return rerun_deterministically(seed, args.bug.as_deref());
     }
     simulate_seed(&args, seed, commit)
@@ -190,13 +191,13 @@ fn git_head() -> String {
     head.unwrap_or_else(|| "unknown".to_owned())
 }
 
-/// Runs the same command in a child process with `TRELLIS_SIM_CHANCE` set, so that the seed determines all randomness
+/// Runs the same command in a child process with `TRELLIS_SIM_SEED` set, so that the seed determines all randomness
 /// from the start of the process.
 fn rerun_deterministically(seed: u64, bug: Option<&str>) -> ExitCode {
     let result = std::env::current_exe().and_then(|program| {
         let mut command = std::process::Command::new(program);
         command.args(std::env::args_os().skip(1));
-        command.env("TRELLIS_SIM_CHANCE", seed.to_string());
+        command.env("TRELLIS_SIM_SEED", seed.to_string());
         if let Some(bug) = bug {
             command.env("SEEDED_BUG", bug);
         }

@@ -15,9 +15,9 @@
 //! | --- | --- |
 //! | Packet delays, faults, client requests | Generators derived from the seed |
 //! | Monotonic time | Nodes read only tokio's paused clock |
-//! | Wall clocks | Nodes read `WallClock`, and `chance/chance.c` freezes the system's clocks |
+//! | Wall clocks | Nodes read `WallClock`, and `determinism.c` freezes the system's clocks |
 //! | Threads | There is only one, and blocking work runs inline (`run_blocking_inline`) |
-//! | Election timeouts and the cluster ID (`rand`) | `chance/chance.c` derives the output of `getrandom` from the seed |
+//! | Election timeouts and the cluster ID (`rand`) | `determinism.c` derives the output of `getrandom` from the seed |
 //! | `tokio::select!` and the wake order of `watch` | tokio seeds its generator from `getrandom` |
 //! | Iteration order of hash maps | The standard library takes its keys from `getrandom` |
 //! | State left by earlier runs | Each seed runs in a new process |

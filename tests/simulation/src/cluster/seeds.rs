@@ -165,7 +165,7 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
     let program = std::env::current_exe().map_err(describe_error)?;
     let outcome_file = series.history_dir.join(format!("seed-{seed}.json"));
     let mut child = Command::new(program)
-        .args(["whole", "--seed", &seed.to_string()])
+        .args(["cluster", "--seed", &seed.to_string()])
         .args(["--seconds", &series.seconds.to_string()])
         .args(["--commit", &series.commit])
         .arg("--histories")
@@ -173,7 +173,7 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
         .arg("--outcome")
         .arg(&outcome_file)
         .envs(series.bug.iter().map(|bug| ("SEEDED_BUG", bug)))
-        .env("TRELLIS_SIM_CHANCE", seed.to_string())
+        .env("TRELLIS_SIM_SEED", seed.to_string())
         .stdout(Stdio::piped())
         .stderr(Stdio::inherit())
         .spawn()

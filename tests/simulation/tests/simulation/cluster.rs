@@ -17,7 +17,7 @@ const SIM: &str = env!("CARGO_BIN_EXE_trellis-sim");
 
 fn run_simulation(dir: &Path, arguments: &[&str]) -> Output {
     Command::new(SIM)
-        .args(["whole", "--commit", "test", "--histories"])
+        .args(["cluster", "--commit", "test", "--histories"])
         .arg(dir)
         .args(arguments)
         .output()

@@ -1,9 +1,9 @@
 /*
- * Chance from outside, made repeatable. The standard library (hash maps), tokio (select!, watch) and
- * rand all draw their first numbers by getrandom(2), and look it up as a symbol so that it can be
- * taken from them. With TRELLIS_SIM_CHANCE in its environment this process gets numbers that follow
- * from that one alone, and the clocks stand still (tokio's own time goes on, and h2 would forget reset
- * streams after a second of the machine's); without it nothing is changed.
+ * Makes the system's randomness and clocks deterministic. The standard library (hash maps), tokio
+ * (select!, watch) and rand seed themselves through the symbol getrandom, which this file overrides.
+ * If TRELLIS_SIM_SEED is set, its value determines all random bytes, and the system's clocks are
+ * frozen: otherwise h2 would forget reset streams after one second of real time. tokio's paused clock
+ * still advances. Without the variable, nothing changes.
  */
 #define _GNU_SOURCE
 #include <stddef.h>
@@ -27,7 +27,7 @@ static uint64_t state;
 static int is_simulated(void)
 {
     if (!known) {
-        const char *seed = getenv("TRELLIS_SIM_CHANCE");
+        const char *seed = getenv("TRELLIS_SIM_SEED");
         simulated = seed != NULL;
         if (simulated)
             state = strtoull(seed, NULL, 10);
