@@ -45,16 +45,17 @@ fn check_samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<F
     samples.sort_by_key(|(applied, now, _)| (*applied, *now));
     // Allow some tolerance, because a node reads its index and its time separately while it continues to apply entries.
     let tolerance_ms = run.header.bounds.late_ms;
-    let mut previous = None;
+    // Compare with the highest time so far, so that a regression in many small steps is detected too.
+    let mut highest = None;
     for (applied, now, sample) in samples {
-        if let Some((previous_index, previous_time, previous_sample)) = previous
-            && now.saturating_add(tolerance_ms) < previous_time
+        if let Some((highest_index, highest_time, highest_sample)) = highest
+            && now.saturating_add(tolerance_ms) < highest_time
         {
             let description = format!(
-                "the cluster's time was {previous_time} ms at applied index {previous_index} and {now} ms at {applied}"
+                "the cluster's time was {highest_time} ms at applied index {highest_index} and {now} ms at {applied}"
             );
             let lines = vec![
-                format_sample(run, previous_sample),
+                format_sample(run, highest_sample),
                 format_sample(run, sample),
             ];
             return Some(Finding::new(
@@ -65,7 +66,9 @@ fn check_samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<F
                 lines,
             ));
         }
-        previous = Some((applied, now, sample));
+        if highest.is_none_or(|(_, highest_time, _)| now >= highest_time) {
+            highest = Some((applied, now, sample));
+        }
     }
     None
 }

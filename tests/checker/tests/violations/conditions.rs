@@ -140,6 +140,22 @@ fn cluster_time_that_runs_backward_or_ahead_is_detected() {
 }
 
 #[test]
+fn cluster_time_that_runs_backward_in_small_steps_is_detected() {
+    // Each step is within the tolerance of 500 ms.
+    let sampled = |last| {
+        let mut fixture = Fixture::new();
+        fixture.op(1, 10, 20, put("a", 1, 0, 10), inserted(1));
+        fixture
+            .sample("n1", 100, 10, 5_000, "x")
+            .sample("n2", 200, 11, 4_700, "y")
+            .sample("n3", 300, 12, last, "z");
+        fixture
+    };
+    sampled(4_400).assert_violates(I12);
+    sampled(4_500).assert_passes();
+}
+
+#[test]
 fn an_early_reserve_timeout_is_detected() {
     let waited = |to| {
         let mut fixture = Fixture::new();
