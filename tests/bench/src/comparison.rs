@@ -44,7 +44,7 @@ impl ComparisonArgs {
     /// Returns a closed-loop load on one tube, in the beanstalkd protocol.
     pub(crate) fn load(&self, mix: Mix, connections: usize, depth: usize) -> Load {
         Load {
-            dialect: Default::default(),
+            protocol: Default::default(),
             mix,
             connections,
             depth,
@@ -52,12 +52,12 @@ impl ComparisonArgs {
             body_bytes: self.body_bytes,
             tubes: 1,
             tube: None,
-            roam: 0,
+            rotate_tubes: 0,
             rate: None,
             warm_up: self.warm_up,
             seconds: self.seconds,
             threads: self.threads,
-            patience: 30.0,
+            timeout: 30.0,
         }
     }
 

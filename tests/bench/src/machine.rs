@@ -31,7 +31,7 @@ pub(crate) fn describe(data_dir: &Path) -> String {
 }
 
 fn today() -> String {
-    program_version(Path::new("date"), "+%Y-%m-%d").unwrap_or_else(|| "some day".to_owned())
+    program_version(Path::new("date"), "+%Y-%m-%d").unwrap_or_else(|| "unknown date".to_owned())
 }
 
 /// Returns the type of the file system that contains `dir`, by finding the longest mount point that is a prefix of its

@@ -75,7 +75,7 @@ impl Latency {
 pub(crate) fn report_failures(result: &RunResult) -> bool {
     if result.failed > 0 {
         eprintln!(
-            "{} operations FAILED, so the figures do not count. The first ones:",
+            "{} operations FAILED, so the results are invalid. The first ones:",
             result.failed
         );
         for failure in &result.failures {

@@ -24,8 +24,8 @@ pub(crate) enum Mix {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Load {
     /// The server's protocol.
-    #[arg(long, value_enum, default_value_t)]
-    pub(crate) dialect: Protocol,
+    #[arg(long, value_enum, default_value_t, alias = "dialect")]
+    pub(crate) protocol: Protocol,
     /// The commands that make up one operation.
     #[arg(long, value_enum, default_value_t = Mix::Put)]
     pub(crate) mix: Mix,
@@ -36,7 +36,7 @@ pub(crate) struct Load {
     /// Operations in flight per connection. It is always 1 with `delivery`.
     #[arg(long, default_value_t = 1)]
     pub(crate) depth: usize,
-    /// Messages per request, with the dialects `http`, `sqs` and `nats`. Results count messages; --rate counts batches.
+    /// Messages per request, with the protocols `http`, `sqs` and `nats`. Results count messages; --rate counts batches.
     #[arg(long, default_value_t = 1)]
     pub(crate) batch: usize,
     /// Size of a job's body in bytes. The content is pseudorandom.
@@ -50,8 +50,8 @@ pub(crate) struct Load {
     pub(crate) tube: Option<String>,
     /// Switch tubes before each put, among this many named roam-0, roam-1, and so on. 0 disables this. Requires `--mix
     /// put`.
-    #[arg(long, default_value_t = 0)]
-    pub(crate) roam: usize,
+    #[arg(long, default_value_t = 0, alias = "roam")]
+    pub(crate) rotate_tubes: usize,
     /// Total operations per second, in an open loop: latency is measured from each operation's scheduled time. Without
     /// this option the loop is closed: a connection starts an operation when an earlier one finishes.
     #[arg(long)]
@@ -66,8 +66,8 @@ pub(crate) struct Load {
     #[arg(long, default_value_t = 1)]
     pub(crate) threads: usize,
     /// Seconds without a reply after which the operations in flight count as failed.
-    #[arg(long, default_value_t = 30.0)]
-    pub(crate) patience: f64,
+    #[arg(long, default_value_t = 30.0, alias = "patience")]
+    pub(crate) timeout: f64,
 }
 
 /// A validated load, with the addresses to send it to.
@@ -86,29 +86,29 @@ impl Plan {
         load: &Load,
         watched_pids: &[u32],
     ) -> anyhow::Result<Self> {
-        ensure!(load.connections >= 1, "--connections is 0; at least 1");
-        ensure!(load.depth >= 1, "--depth is 0; at least 1");
-        ensure!(load.tubes >= 1, "--tubes is 0; at least 1");
-        ensure!(load.threads >= 1, "--threads is 0; at least 1");
+        ensure!(load.connections >= 1, "--connections must be at least 1");
+        ensure!(load.depth >= 1, "--depth must be at least 1");
+        ensure!(load.tubes >= 1, "--tubes must be at least 1");
+        ensure!(load.threads >= 1, "--threads must be at least 1");
         ensure!(
             load.body_bytes <= 64 << 20,
-            "--body-bytes is {}; at most {}",
+            "--body-bytes is {}; the maximum is {}",
             load.body_bytes,
             64 << 20
         );
         ensure!(
             load.seconds > 0.0,
-            "--seconds is {}; more than 0",
+            "--seconds is {}; it must be more than 0",
             load.seconds
         );
         ensure!(
             load.warm_up >= 0.0,
-            "--warm-up is {}; at least 0",
+            "--warm-up is {}; it must not be negative",
             load.warm_up
         );
         ensure!(
             load.rate.is_none_or(|rate| rate > 0.0),
-            "--rate is not above 0"
+            "--rate must be more than 0"
         );
         let targets = targets
             .iter()
@@ -123,33 +123,34 @@ impl Plan {
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
         ensure!(
-            load.roam == 0 || (load.mix == Mix::Put && load.dialect == Protocol::Beanstalk),
-            "--roam goes with --mix put and beanstalkd's protocol"
+            load.rotate_tubes == 0
+                || (load.mix == Mix::Put && load.protocol == Protocol::Beanstalk),
+            "--rotate-tubes requires --mix put and the beanstalkd protocol"
         );
         // In a shared tube, a worker would receive the jobs of other pairs.
         ensure!(
             load.tube.is_none() || load.mix != Mix::Delivery || load.connections == 1,
             "--tube with --mix delivery requires --connections 1, because each pair needs its own tube"
         );
-        if load.dialect == Protocol::Etcd {
+        if load.protocol == Protocol::Etcd {
             ensure!(
                 load.mix != Mix::Delivery && load.rate.is_none(),
-                "etcd has no --mix delivery and no --rate here"
+                "the etcd driver supports neither --mix delivery nor --rate"
             );
         }
-        let is_http = matches!(load.dialect, Protocol::Http | Protocol::Sqs);
+        let is_http = matches!(load.protocol, Protocol::Http | Protocol::Sqs);
         ensure!(
-            load.batch == 1 || (load.batch > 1 && (is_http || load.dialect == Protocol::Nats)),
-            "--batch must be 1, or more with the dialects http, sqs and nats"
+            load.batch == 1 || (load.batch > 1 && (is_http || load.protocol == Protocol::Nats)),
+            "--batch must be 1, or more with the protocols http, sqs and nats"
         );
         ensure!(
-            load.dialect != Protocol::Sqs || load.batch <= SQS_BATCH_MAX,
-            "--batch must be at most {SQS_BATCH_MAX} with the dialect sqs"
+            load.protocol != Protocol::Sqs || load.batch <= SQS_BATCH_MAX,
+            "--batch must be at most {SQS_BATCH_MAX} with the protocol sqs"
         );
         if load.batch > 1 || is_http {
             ensure!(
                 load.depth == 1 && load.mix != Mix::Delivery,
-                "batches and the dialects http and sqs support neither --depth nor --mix delivery"
+                "batches and the protocols http and sqs support neither --depth nor --mix delivery"
             );
         }
         let mut load = load.clone();

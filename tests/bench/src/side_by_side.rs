@@ -113,8 +113,8 @@ pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
         comparison.seconds,
     );
     println!(
-        "sync: beanstalkd without a log keeps jobs in memory; -b syncs every 50 ms; -b -f0 before it answers; \
-         trellis has {} nodes and answers when a majority has synced\n",
+        "sync: beanstalkd without a log keeps jobs in memory; -b syncs every 50 ms; -b -f0 before it replies; \
+         trellis has {} nodes and replies when a majority has synced\n",
         comparison.nodes
     );
 

@@ -176,7 +176,7 @@ fn a_failed_server_start_is_reported_and_the_next_load_runs() {
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{stdout}");
     assert!(
-        stdout.contains("not measured: put:1 of beanstalkd -b: trellis ended at once"),
+        stdout.contains("not measured: put:1 of beanstalkd -b: trellis exited during startup"),
         "{stdout}"
     );
     assert!(

@@ -85,15 +85,17 @@ impl Invariant {
             Self::I3 => "a job has at most one live reservation",
             Self::I4 => "a client that no longer holds a job cannot change it",
             Self::I5 => "a reservation ends when its TTR expires, neither earlier nor later",
-            Self::I6 => "no job is stuck: what is ready and wanted is delivered",
-            Self::I7 => "ids are unique and increase in the order of commits",
+            Self::I6 => "no job is stuck: a ready job is delivered to a waiting worker",
+            Self::I7 => "IDs are unique and increase in the order of commits",
             Self::I8 => "a tube delivers in order of (priority, id), and nothing while paused",
-            Self::I9 => "a delayed job matures when its delay is over, not earlier and not later",
+            Self::I9 => {
+                "a delayed job becomes ready when its delay expires, neither earlier nor later"
+            }
             Self::I10 => "counters match the actual jobs",
             Self::I11 => "nodes at the same applied index hold the same state",
-            Self::I12 => "the cluster's time never runs back, nor ahead of real time",
+            Self::I12 => "cluster time never runs backward or ahead of real time",
             Self::I17 => "a response reflects every operation completed before the request",
-            Self::I19 => "a node that cannot write its disk stops answering",
+            Self::I19 => "a node that cannot write to its disk stops acknowledging changes",
             Self::I20 => "a job body is delivered unaltered",
             Self::G4 => "no node acknowledges an operation for a group without a majority",
             Self::G5 => "a worker waiting in several groups gets ready jobs from any of them",

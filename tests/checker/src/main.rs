@@ -10,8 +10,8 @@ use trellis_checker::{Verdict, check, history};
 
 const USAGE: &str = "usage: trellis-check [--json] FILE...
 
-  Reads histories and says of each whether it is sound (exit code 0), broken (1) or proves nothing
-  (2: rejected, or not a history). With --json one object a line.";
+  Checks each history. The exit code is 0 if all passed, 1 if one violates an invariant, and 2 if one is
+  inconclusive or unreadable. With --json, prints one JSON object per line.";
 
 fn main() -> ExitCode {
     let (flags, files): (Vec<_>, Vec<_>) = std::env::args()
@@ -56,8 +56,8 @@ fn check_file(file: &Path) -> Result<Verdict, String> {
 fn print_verdict(file: &str, verdict: &Verdict, json: bool) -> u8 {
     let mut out = io::stdout().lock();
     let text = if json {
-        let report =
-            serde_json::json!({ "file": file, "sound": verdict.passed(), "verdict": verdict });
+        // `sound` is the former name of `passed`.
+        let report = serde_json::json!({ "file": file, "passed": verdict.passed(), "sound": verdict.passed(), "verdict": verdict });
         format!("{report}\n")
     } else {
         format!("{file}\n{verdict}")

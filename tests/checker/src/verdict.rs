@@ -82,12 +82,12 @@ impl Verdict {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for reason in &self.rejected {
-            writeln!(f, "REJECTED: {reason}")?;
+            writeln!(f, "INCONCLUSIVE: {reason}")?;
         }
         for finding in &self.findings {
             writeln!(
                 f,
-                "BROKEN {}: {}\n  {}",
+                "VIOLATION {}: {}\n  {}",
                 finding.invariant,
                 finding.invariant.description(),
                 finding.words
@@ -144,11 +144,11 @@ impl fmt::Display for Verdict {
             writeln!(f, "managed queues: {}", counts.join(", "))?;
         }
         let verdict = if self.passed() {
-            "SOUND"
+            "PASSED"
         } else if self.findings.is_empty() {
-            "REJECTED"
+            "INCONCLUSIVE"
         } else {
-            "BROKEN"
+            "FAILED"
         };
         writeln!(f, "{verdict}")
     }

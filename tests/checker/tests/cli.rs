@@ -49,10 +49,13 @@ fn the_exit_code_distinguishes_passed_failed_and_inconclusive() {
 
 #[test]
 fn violations_are_reported_as_text_and_as_json() {
-    let failing = write_file("told.jsonl", &format!("{HEADER}{PUT}{FINAL_WITHOUT_JOB}"));
+    let failing = write_file(
+        "failing.jsonl",
+        &format!("{HEADER}{PUT}{FINAL_WITHOUT_JOB}"),
+    );
     let output = String::from_utf8(run(&[&failing]).stdout).expect("text");
     assert!(
-        output.contains("BROKEN I1: an acknowledged put is never lost"),
+        output.contains("VIOLATION I1: an acknowledged put is never lost"),
         "{output}"
     );
     assert!(
@@ -61,12 +64,13 @@ fn violations_are_reported_as_text_and_as_json() {
     );
     let output = run(&[Path::new("--json"), &failing]).stdout;
     let output: serde_json::Value = serde_json::from_slice(&output).expect("one object");
+    assert_eq!(output["passed"], false);
     assert_eq!(output["sound"], false);
     assert_eq!(output["verdict"]["findings"][0]["invariant"], "I1");
-    let malformed = write_file("words.jsonl", &format!("{HEADER}hello\n"));
+    let malformed = write_file("malformed.jsonl", &format!("{HEADER}hello\n"));
     let stderr = String::from_utf8(run(&[&malformed]).stderr).expect("text");
     assert!(
-        stderr.contains("line 3 is no record of a history"),
+        stderr.contains("line 3 is not a history record"),
         "{stderr}"
     );
 }

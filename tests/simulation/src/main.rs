@@ -206,7 +206,7 @@ fn rerun_deterministically(seed: u64, bug: Option<&str>) -> ExitCode {
     match result {
         Ok(status) => ExitCode::from(u8::try_from(status.code().unwrap_or(70)).unwrap_or(70)),
         Err(error) => {
-            eprintln!("trellis-sim: cannot start itself again: {error}");
+            eprintln!("trellis-sim: cannot re-execute itself: {error}");
             ExitCode::from(70)
         }
     }
@@ -278,16 +278,16 @@ fn run_exhaustive(
         scenario.setup.dropped_rule = dropped_rule;
         let result = explore(&scenario.setup, states_max, Duration::from_secs(seconds));
         println!(
-            "{:<30} {:>9} states {:>10} steps {:>7} at rest, depth {:>3}, {}",
+            "{:<30} {:>9} states {:>10} steps {:>7} quiescent, depth {:>3}, {}",
             scenario.name,
             result.states,
             result.steps,
             result.quiescent_states,
             result.depth,
             match (&result.violation, result.complete) {
-                (Some(_), _) => "BROKEN",
-                (None, true) => "all of them",
-                (None, false) => "not all of them",
+                (Some(_), _) => "FAILED",
+                (None, true) => "complete",
+                (None, false) => "incomplete",
             }
         );
         if let Some(violation) = result.violation {
@@ -301,7 +301,7 @@ fn run_exhaustive(
     }
     if !any_matched {
         let names: Vec<_> = scenarios().iter().map(|scenario| scenario.name).collect();
-        eprintln!("no such scenario; there are {}", names.join(", "));
+        eprintln!("unknown scenario; the scenarios are {}", names.join(", "));
     }
     passed && any_matched
 }
@@ -326,15 +326,15 @@ fn run_walks(seed: u64, seconds: u64, walks_max: u64, dropped_rule: Option<Rule>
 fn run_mutations(seed: u64, seconds: u64, print_traces: bool) -> bool {
     println!("seed {seed}; replay: {CARGO_RUN} model mutations --seed {seed} --seconds {seconds}");
     println!(
-        "{:<20} {:<28} {:>9} {:>10} {:>9} {:>7}  breach",
-        "rule dropped", "caught by", "tries", "steps", "seed", "took"
+        "{:<22} {:<28} {:>9} {:>10} {:>9} {:>7}  violation",
+        "rule dropped", "caught by", "attempts", "steps", "seed", "time"
     );
     let mut all_caught = true;
     for rule in Rule::all() {
         let result = run_mutation(*rule, seed, Duration::from_secs(seconds));
         all_caught &= result.violation.is_some();
         println!(
-            "{:<20} {:<28} {:>9} {:>10} {:>9} {:>6.1}s  {}",
+            "{:<22} {:<28} {:>9} {:>10} {:>9} {:>6.1}s  {}",
             rule.name(),
             result.caught_by.as_deref().unwrap_or("NOT CAUGHT"),
             result.attempts,

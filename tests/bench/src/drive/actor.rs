@@ -18,7 +18,7 @@ use crate::plan::Mix;
 const PRIORITY: Priority = Priority(1024);
 /// Long enough that no reservation expires during a run, which would deliver a job twice.
 const TTR: Seconds = Seconds(600);
-/// Much longer than the default `--patience`, so that a lost job shows up as a missing reply.
+/// Much longer than the default `--timeout`, so that a lost job shows up as a missing reply.
 const RESERVE_TIMEOUT: Seconds = Seconds(600);
 
 /// One client, or with [`Mix::Delivery`] a producer and its worker.
@@ -45,7 +45,7 @@ pub(super) struct Actor {
     operations_started: u64,
 }
 
-/// The tubes of `--roam`. The actor switches to another one before each put.
+/// The tubes of `--rotate-tubes`. The actor switches to another one before each put.
 #[derive(Clone, Debug)]
 pub(super) struct TubeRotation {
     tubes: Arc<[TubeName]>,
@@ -258,7 +258,10 @@ impl Actor {
                     (self.worker, self.undelivered_puts.pop_front())
                 else {
                     return context.tally.record_failure(|| {
-                        format!("job {} was delivered and never put here", job.0)
+                        format!(
+                            "job {} was delivered, but this client did not put it",
+                            job.0
+                        )
                     });
                 };
                 context.record(Step::Delivery, put_start, put_start);

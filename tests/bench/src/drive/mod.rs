@@ -50,7 +50,7 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
     let timing = Timing {
         measure_start: nanos(plan.warm_up()),
         measure_end: nanos(plan.warm_up() + plan.measured_duration()),
-        timeout: nanos(Duration::from_secs_f64(load.patience)),
+        timeout: nanos(Duration::from_secs_f64(load.timeout)),
     };
 
     // The ID makes the generated tube and key names unique, so that jobs left by an earlier run do not interfere.
@@ -60,7 +60,7 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
     let run_id = format!("{:x}", since_epoch.as_micros());
     let mut threads = Vec::new();
     for index in 0..load.threads {
-        threads.push(match load.dialect {
+        threads.push(match load.protocol {
             Protocol::Etcd => Driver::Etcd(EtcdThread::connect(plan, &run_id, index, timing)?),
             _ => Driver::Sockets(DriverThread::connect(plan, &run_id, index, timing)?),
         });
@@ -93,9 +93,9 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
     let mut own_cpu_by_thread = Vec::new();
     for thread in join_handles {
         let Ok(tally) = thread.join() else {
-            bail!("a driving thread died")
+            bail!("a load generator thread panicked")
         };
-        let tally = tally.context("a driving thread stopped")?;
+        let tally = tally.context("a load generator thread failed")?;
         own_cpu_by_thread.push(tally.cpu.as_secs_f64() / load.seconds);
         total.merge(&tally);
     }
@@ -153,7 +153,7 @@ pub(crate) fn check_serving(
         creates_tube: true,
         ..Default::default()
     };
-    let codec = codec::new_codec(protocol, options).context("no dialect for a plain socket")?;
+    let codec = codec::new_codec(protocol, options).context("this protocol has no codec")?;
     let tube = TubeName::parse(b"bench-proof")?;
     let mut connection =
         connection::Connection::open(target, codec, &[Request::Use(tube)], timeout)?;

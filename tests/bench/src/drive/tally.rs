@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 /// A part of an operation, or a whole one, whose latency is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
-    /// From `use` to `USING`. With `--roam` it precedes each put, but does not count as an operation.
+    /// From `use` to `USING`. With `--rotate-tubes` it precedes each put, but does not count as an operation.
     Use,
     /// From `put` to `INSERTED`.
     Put,

@@ -47,7 +47,7 @@ pub(super) struct DriverThread {
 }
 
 impl DriverThread {
-    /// Opens the connections of thread number `index`. The tube names include `run_id`, unless `--tube` or `--roam`
+    /// Opens the connections of thread number `index`. The tube names include `run_id`, unless `--tube` or `--rotate-tubes`
     /// chooses them.
     pub(super) fn connect(
         plan: &Plan,
@@ -58,7 +58,7 @@ impl DriverThread {
         let load = &plan.load;
         let target = |number: usize| plan.targets[number % plan.targets.len()];
         let body = random_body(load.body_bytes);
-        let rotation_tubes: Arc<[TubeName]> = (0..load.roam)
+        let rotation_tubes: Arc<[TubeName]> = (0..load.rotate_tubes)
             .map(|number| TubeName::parse(format!("roam-{number}").as_bytes()))
             .collect::<Result<_, _>>()?;
 
@@ -137,9 +137,8 @@ impl DriverThread {
         setup: &[Request],
         actor: usize,
     ) -> anyhow::Result<usize> {
-        let protocol = plan.load.dialect;
-        let codec =
-            new_codec(protocol, options).context("this dialect needs a driver of its own")?;
+        let protocol = plan.load.protocol;
+        let codec = new_codec(protocol, options).context("this protocol needs its own driver")?;
         let connection = Connection::open(target, codec, setup, SETUP_TIMEOUT)?;
         connection.stream.set_nonblocking(true)?;
         if options.creates_tube && protocol == Protocol::Nats {
@@ -373,7 +372,7 @@ impl DriverThread {
         for _ in 0..unfinished.max(1) {
             self.tally.record_failure(|| {
                 format!(
-                    "no reply came for {seconds} s while {unfinished} operations were under way"
+                    "no reply came for {seconds} s while {unfinished} operations were in flight"
                 )
             });
         }

@@ -21,7 +21,7 @@ const WARM_UP_BATCHES: [usize; 6] = [1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX, 1, SQS_
 
 pub(super) fn load(args: &WorkloadArgs, protocol: Protocol, batch: usize) -> Load {
     Load {
-        dialect: protocol,
+        protocol,
         batch,
         tube: Some(QUEUE.to_owned()),
         ..args.comparison.load(Mix::Cycle, CONNECTIONS, 1)
@@ -32,7 +32,7 @@ pub(super) fn load(args: &WorkloadArgs, protocol: Protocol, batch: usize) -> Loa
 pub(super) fn measure_cycles(targets: &[String], load: &Load) -> anyhow::Result<f64> {
     let result = drive::run(&Plan::new(targets, load, &[])?)?;
     ensure!(report_failures(&result), "operations failed");
-    if load.dialect == Protocol::Sqs {
+    if load.protocol == Protocol::Sqs {
         delete_empty_queue(&targets[0])?;
     }
     Ok(result.per_second)

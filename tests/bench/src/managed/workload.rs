@@ -151,14 +151,14 @@ impl Workload {
             }
             Self::Sends(protocol) => {
                 let load = Load {
-                    dialect: protocol,
+                    protocol,
                     ..comparison.load(Mix::Put, 64, 1)
                 };
                 drive(&targets(protocol)?[..1], load)?.per_second
             }
             Self::Batches(protocol) => {
                 let load = Load {
-                    dialect: protocol,
+                    protocol,
                     batch: BATCH_MESSAGES,
                     ..comparison.load(Mix::Cycle, BATCH_CONNECTIONS, 1)
                 };

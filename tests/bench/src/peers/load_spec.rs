@@ -29,7 +29,7 @@ impl LoadSpec {
     pub(crate) fn load(self, peer: Option<Peer>, comparison: &ComparisonArgs) -> Load {
         let load = comparison.load(self.mix, self.connections, self.depth);
         Load {
-            dialect: peer.map(Peer::protocol).unwrap_or_default(),
+            protocol: peer.map(Peer::protocol).unwrap_or_default(),
             body_bytes: self.body_bytes.unwrap_or(load.body_bytes),
             ..load
         }
@@ -63,23 +63,27 @@ impl FromStr for LoadSpec {
             Some("put") => Mix::Put,
             Some("cycle") => Mix::Cycle,
             Some("delivery") => Mix::Delivery,
-            _ => bail!("'{text}' is no load: it begins with put, cycle or delivery"),
+            _ => bail!("'{text}' is not a valid load: it must begin with put, cycle or delivery"),
         };
-        let mut number = || {
-            let part = parts.next()?;
-            let number = part.parse().ok().filter(|count| *count > 0);
-            Some(number.with_context(|| format!("'{text}' is no load: '{part}' is not a count")))
-        };
+        let mut number =
+            || {
+                let part = parts.next()?;
+                let number = part.parse().ok().filter(|count| *count > 0);
+                Some(number.with_context(|| {
+                    format!("'{text}' is not a valid load: '{part}' is not a count")
+                }))
+            };
         let spec = Self {
             mix,
-            connections: number()
-                .with_context(|| format!("'{text}' is no load: how many connections?"))??,
+            connections: number().with_context(|| {
+                format!("'{text}' is not a valid load: the number of connections is missing")
+            })??,
             depth: number().unwrap_or(Ok(1))?,
             body_bytes: number().transpose()?,
         };
         match parts.next() {
             None => Ok(spec),
-            Some(extra) => bail!("'{text}' is no load: '{extra}' is too much"),
+            Some(extra) => bail!("'{text}' is not a valid load: unexpected '{extra}'"),
         }
     }
 }

@@ -84,7 +84,7 @@ impl PeersArgs {
                     .filter_map(|peer| Some(peer.to_possible_value()?.get_name().to_owned()))
                     .collect();
                 Peer::from_str(name, true).map_err(|_| {
-                    anyhow::anyhow!("--peers names '{name}'; known are {}", names.join(", "))
+                    anyhow::anyhow!("unknown peer '{name}'; the peers are {}", names.join(", "))
                 })
             })
             .collect()
@@ -136,7 +136,7 @@ pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
     let (specs, first_peer_specs) = args.load_specs()?;
     let peers = args.peers()?;
     let no_syncs_reason = if args.no_syncs {
-        Some("not asked for".to_owned())
+        Some("disabled by --no-syncs".to_owned())
     } else {
         syncs::unavailable_reason()
     };
@@ -172,7 +172,7 @@ pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
     let mut is_first = true;
     for peer in peers {
         if peer.program().is_none() {
-            println!("- {}: left out, it is not installed here", peer.title());
+            println!("- {}: skipped, not installed", peer.title());
             continue;
         }
         println!(
@@ -220,8 +220,8 @@ fn print_progress(result: &PeerResult) {
         .ratio()
         .map_or_else(|| "no ratio".to_owned(), |value| format!("{value:.2}"));
     println!(
-        "  {}: Trellis is {ratio} × {}; idle beside the other they took {:.2} and {:.2} cores",
-        result.task,
+        "  {}: Trellis is {ratio} × {}; while idle, they used {:.2} and {:.2} cores",
+        result.spec,
         result.peer.title(),
         result.idle_trellis_cores,
         result.idle_peer_cores
@@ -230,12 +230,12 @@ fn print_progress(result: &PeerResult) {
 
 fn print_table(specs: &[LoadSpec], first_peer_specs: &[LoadSpec], results: &[PeerResult]) {
     let rows = specs.iter().chain(first_peer_specs).flat_map(|spec| {
-        let matching = results.iter().filter(move |result| result.task == *spec);
+        let matching = results.iter().filter(move |result| result.spec == *spec);
         matching.flat_map(|result| {
             let ratio =
                 result.ratio().map_or_else(String::new, |ratio| {
-                    match targets::rate_target(result.task, result.peer) {
-                        Some(target) => format!("{ratio:.2} × (bar {target:.1})"),
+                    match targets::rate_target(result.spec, result.peer) {
+                        Some(target) => format!("{ratio:.2} × (target {target:.1})"),
                         None => format!("{ratio:.2} ×"),
                     }
                 });
@@ -243,15 +243,15 @@ fn print_table(specs: &[LoadSpec], first_peer_specs: &[LoadSpec], results: &[Pee
                 table_row(
                     result,
                     result.peer.title(),
-                    &result.of_peer,
-                    result.syncs_of_peer,
+                    &result.peer_rounds,
+                    result.peer_syncs,
                     String::new(),
                 ),
                 table_row(
                     result,
                     "trellis",
-                    &result.of_trellis,
-                    result.syncs_of_trellis,
+                    &result.trellis_rounds,
+                    result.trellis_syncs,
                     ratio,
                 ),
             ]
@@ -263,17 +263,18 @@ fn print_table(specs: &[LoadSpec], first_peer_specs: &[LoadSpec], results: &[Pee
 /// Returns a warning for each measurement in which the load generator may have been the bottleneck.
 fn busy_client_warnings(results: &[PeerResult]) -> Vec<String> {
     let sides = results.iter().flat_map(|result| {
-        let peer_side = (result.peer.title(), &result.of_peer);
-        [peer_side, ("trellis", &result.of_trellis)].map(|(name, rounds)| (result, name, rounds))
+        let peer_side = (result.peer.title(), &result.peer_rounds);
+        [peer_side, ("trellis", &result.trellis_rounds)]
+            .map(|(name, rounds)| (result, name, rounds))
     });
     sides
         .map(|(result, name, rounds)| (result, name, result::client_cpu_cores(rounds)))
         .filter(|(.., share)| *share >= CLIENT_BUSY_CORES)
         .map(|(result, name, share)| {
             format!(
-                "client thread busy for {:.0} % of {}, {name} beside {}: it could be faster than this client",
+                "client thread busy for {:.0} % of {}, {name} compared with {}: the client may be the bottleneck",
                 100.0 * share,
-                result.task,
+                result.spec,
                 result.peer.title()
             )
         })
@@ -319,7 +320,7 @@ impl Bench<'_> {
 
         let mut peer_server = PeerServer::new(peer, self.work_dir, true);
         for index in first_result..self.results.len() {
-            let spec = self.results[index].task;
+            let spec = self.results[index].spec;
             let load = spec.load(Some(peer), self.comparison);
             let peer_syncs = peer_server
                 .get_or_start()
@@ -332,8 +333,8 @@ impl Bench<'_> {
                 }
             }
             let result = &mut self.results[index];
-            result.syncs_of_peer = peer_syncs.ok();
-            result.syncs_of_trellis = trellis_syncs.ok();
+            result.peer_syncs = peer_syncs.ok();
+            result.trellis_syncs = trellis_syncs.ok();
         }
     }
 
@@ -366,9 +367,9 @@ impl Bench<'_> {
         let (mut idle_peer, mut idle_trellis) = (Vec::new(), Vec::new());
         for _ in 0..self.comparison.rounds.max(1) {
             let peer_round = run_with_idle_server(&peer_plan, &trellis, &mut idle_trellis)?;
-            result.of_peer.push(peer_round);
+            result.peer_rounds.push(peer_round);
             let trellis_round = run_with_idle_server(&trellis_plan, peer_process, &mut idle_peer)?;
-            result.of_trellis.push(trellis_round);
+            result.trellis_rounds.push(trellis_round);
             if !result.succeeded() {
                 break;
             }

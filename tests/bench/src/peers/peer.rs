@@ -51,11 +51,11 @@ impl Peer {
     /// Describes the peer's configuration and what its acknowledgement guarantees, for the report.
     pub(crate) fn settings(self) -> &'static str {
         match self {
-            Self::Beanstalkd => "one process, in memory: a crash loses all",
-            Self::BeanstalkdLog => "one process, -b: syncs every 50 ms, answers before",
-            Self::BeanstalkdF0 => "one process, -b -f0: syncs before it answers",
+            Self::Beanstalkd => "one process, in memory: a crash loses all jobs",
+            Self::BeanstalkdLog => "one process, -b: syncs every 50 ms, replies without waiting",
+            Self::BeanstalkdF0 => "one process, -b -f0: syncs before it replies",
             Self::Redis => {
-                "one process, appendonly yes, appendfsync always, save \"\": syncs before it answers; put = LPUSH, \
+                "one process, appendonly yes, appendfsync always, save \"\": syncs before it replies; put = LPUSH, \
                  reserve = BRPOPLPUSH to the worker's own list, delete = LREM"
             }
             Self::Rabbitmq => {
@@ -64,13 +64,13 @@ impl Peer {
             }
             Self::NatsAlways => {
                 "three servers, work-queue stream of 3 replicas in files, sync_interval: always (a majority has synced); \
-                 reserve = pull of one, delete = ack with the server's answer"
+                 reserve = pull of one, delete = ack, confirmed by the server"
             }
             Self::Nats => {
-                "the same with sync_interval as it is by default (2 min): acknowledges what no disk has yet"
+                "the same with the default sync_interval (2 min): acknowledges unsynced writes"
             }
             Self::Etcd => {
-                "three members, defaults but for the quota (8 GiB): a majority has synced; put = a new key, \
+                "three members, defaults except for the quota (8 GiB): a majority has synced; put = a new key, \
                  reserve = nothing, delete = delete the key"
             }
         }

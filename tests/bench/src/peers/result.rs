@@ -11,21 +11,25 @@ use crate::table;
 /// The alternating rounds of a peer and Trellis under one load.
 #[derive(Debug, Serialize)]
 pub(crate) struct PeerResult {
-    #[serde(serialize_with = "as_text")]
-    pub(crate) task: LoadSpec,
+    #[serde(serialize_with = "as_text", rename = "task")]
+    pub(crate) spec: LoadSpec,
     pub(crate) peer: Peer,
     /// The disk's sync latency just before the first round.
     pub(crate) disk: disk::SyncLatency,
     /// The peer's result in each round.
-    pub(crate) of_peer: Vec<RunResult>,
+    #[serde(rename = "of_peer")]
+    pub(crate) peer_rounds: Vec<RunResult>,
     /// Trellis's result in each round.
-    pub(crate) of_trellis: Vec<RunResult>,
+    #[serde(rename = "of_trellis")]
+    pub(crate) trellis_rounds: Vec<RunResult>,
     /// The peer's mean CPU usage while Trellis was under load, in cores. `idle_trellis_cores` is the reverse.
     pub(crate) idle_peer_cores: f64,
     pub(crate) idle_trellis_cores: f64,
     /// The sync calls of all the peer's processes per 1,000 operations, or `None` if they were not counted.
-    pub(crate) syncs_of_peer: Option<f64>,
-    pub(crate) syncs_of_trellis: Option<f64>,
+    #[serde(rename = "syncs_of_peer")]
+    pub(crate) peer_syncs: Option<f64>,
+    #[serde(rename = "syncs_of_trellis")]
+    pub(crate) trellis_syncs: Option<f64>,
     pub(crate) trellis_nodes: u16,
 }
 
@@ -38,33 +42,33 @@ impl PeerResult {
         trellis_nodes: u16,
     ) -> Self {
         Self {
-            task: spec,
+            spec,
             peer,
             disk,
-            of_peer: Vec::new(),
-            of_trellis: Vec::new(),
+            peer_rounds: Vec::new(),
+            trellis_rounds: Vec::new(),
             idle_peer_cores: f64::NAN,
             idle_trellis_cores: f64::NAN,
-            syncs_of_peer: None,
-            syncs_of_trellis: None,
+            peer_syncs: None,
+            trellis_syncs: None,
             trellis_nodes,
         }
     }
 
     /// Returns true if no operation failed in any round.
     pub(crate) fn succeeded(&self) -> bool {
-        self.of_peer
+        self.peer_rounds
             .iter()
-            .chain(&self.of_trellis)
+            .chain(&self.trellis_rounds)
             .all(|round| round.failed == 0)
     }
 
     /// Returns the median over the rounds of Trellis's rate divided by the peer's, or `None` if an operation failed.
     pub(crate) fn ratio(&self) -> Option<f64> {
         let mut ratios: Vec<f64> = self
-            .of_peer
+            .peer_rounds
             .iter()
-            .zip(&self.of_trellis)
+            .zip(&self.trellis_rounds)
             .map(|(peer, trellis)| trellis.per_second / peer.per_second)
             .collect();
         ratios.sort_by(f64::total_cmp);
@@ -73,13 +77,13 @@ impl PeerResult {
     }
 
     pub(crate) fn trellis_p50(&self) -> f64 {
-        median_by(&self.of_trellis, |round| {
+        median_by(&self.trellis_rounds, |round| {
             table::main_latency(round).map_or(f64::NAN, |round| round.p50_us)
         })
     }
 
     pub(crate) fn trellis_put_p50(&self) -> f64 {
-        median_by(&self.of_trellis, |round| {
+        median_by(&self.trellis_rounds, |round| {
             round
                 .latency
                 .get("put")
@@ -88,7 +92,7 @@ impl PeerResult {
     }
 
     pub(crate) fn trellis_syncs_per_node(&self) -> Option<f64> {
-        Some(self.syncs_of_trellis? / f64::from(self.trellis_nodes))
+        Some(self.trellis_syncs? / f64::from(self.trellis_nodes))
     }
 }
 
@@ -103,7 +107,7 @@ pub(crate) fn table_row(
 ) -> Vec<String> {
     let failed: u64 = rounds.iter().map(|value| value.failed).sum();
     if failed > 0 {
-        let mut row = vec![result.task.to_string(), name.to_owned()];
+        let mut row = vec![result.spec.to_string(), name.to_owned()];
         row.push(format!("{failed} FAILED"));
         return row;
     }
@@ -122,7 +126,7 @@ pub(crate) fn table_row(
             .map_or(f64::NAN, |bytes| bytes as f64)
     };
     vec![
-        result.task.to_string(),
+        result.spec.to_string(),
         name.to_owned(),
         format!("{:.0}", median_by(rounds, |value| value.per_second)),
         ratio,

@@ -1,4 +1,4 @@
-//! Trellis's performance targets, and the checks of the results against them. The output calls a target a *bar*.
+//! Trellis's performance targets, and the checks of the results against them.
 
 use super::load_spec::LoadSpec;
 use super::peer::Peer;
@@ -36,13 +36,13 @@ pub(crate) fn rate_target(spec: LoadSpec, peer: Peer) -> Option<f64> {
 pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
     let mut lines = Vec::new();
     for result in results {
-        if let (Some(target), Some(ratio)) = (rate_target(result.task, result.peer), result.ratio())
+        if let (Some(target), Some(ratio)) = (rate_target(result.spec, result.peer), result.ratio())
         {
             lines.push(format_verdict(
                 ratio >= target,
                 &format!(
-                    "{}: {ratio:.2} × {} (bar: at least {target:.1})",
-                    result.task,
+                    "{}: {ratio:.2} × {} (target: at least {target:.1})",
+                    result.spec,
                     result.peer.title()
                 ),
             ));
@@ -53,7 +53,7 @@ pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
     let find_result = |name: &str| {
         results
             .iter()
-            .find(|candidate| candidate.task.to_string() == name && candidate.succeeded())
+            .find(|candidate| candidate.spec.to_string() == name && candidate.succeeded())
     };
     if let Some(result) = find_result("put:1") {
         let p50 = result.trellis_p50();
@@ -62,7 +62,7 @@ pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
         lines.push(format_verdict(
             p50 <= target,
             &format!(
-                "put:1: p50 {} (bar: at most 2 × fdatasync p50 + 1.5 ms = {})",
+                "put:1: p50 {} (target: at most 2 × fdatasync p50 + 1.5 ms = {})",
                 table::format_micros(p50),
                 table::format_micros(target)
             ),
@@ -71,8 +71,8 @@ pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
     for result in results
         .iter()
         .filter(|candidate| {
-            candidate.task.mix == Mix::Delivery
-                && candidate.task.connections == 1
+            candidate.spec.mix == Mix::Delivery
+                && candidate.spec.connections == 1
                 && candidate.succeeded()
         })
         .take(1)
@@ -82,8 +82,8 @@ pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
         lines.push(format_verdict(
             ratio <= DELIVERY_RATIO_MAX,
             &format!(
-                "{}: put → delivered p50 {} = {ratio:.2} × put p50 (bar: at most {DELIVERY_RATIO_MAX})",
-                result.task,
+                "{}: put → delivered p50 {} = {ratio:.2} × put p50 (target: at most {DELIVERY_RATIO_MAX})",
+                result.spec,
                 table::format_micros(delivery)
             ),
         ));
@@ -94,7 +94,7 @@ pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
         lines.push(format_verdict(
             syncs <= SYNCS_MAX,
             &format!(
-                "put:256: {syncs:.1} fsyncs of a node per 1,000 puts (bar: at most {SYNCS_MAX})"
+                "put:256: {syncs:.1} fsyncs of a node per 1,000 puts (target: at most {SYNCS_MAX})"
             ),
         ));
     }
@@ -102,8 +102,5 @@ pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
 }
 
 fn format_verdict(is_met: bool, description: &str) -> String {
-    format!(
-        "{} {description}",
-        if is_met { "holds      " } else { "FALLS SHORT" }
-    )
+    format!("{} {description}", if is_met { "met   " } else { "MISSED" })
 }

@@ -54,7 +54,7 @@ fn measure_ready_jobs(context: &ExperimentContext, count: u64) -> anyhow::Result
     let found = count_ready_jobs(&cluster.targets(), &tube)?;
     anyhow::ensure!(
         found == count,
-        "{found} of {count} jobs are there after two restarts"
+        "{found} of {count} jobs remain after two restarts"
     );
 
     let target = 3.0 * (count as f64 / 1e6).max(1.0);
@@ -72,7 +72,7 @@ fn measure_ready_jobs(context: &ExperimentContext, count: u64) -> anyhow::Result
             format!("{:.0}/s", count as f64 / fill_time.as_secs_f64()),
         ),
         Verdict::new(
-            format!("{count} ready 256-byte jobs: memory that a node took for each"),
+            format!("{count} ready 256-byte jobs: memory per job on a node"),
             format!(
                 "{bytes_per_job:.0} B (the whole process after a restart: {after_restart:.0} B)"
             ),

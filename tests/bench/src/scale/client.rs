@@ -189,7 +189,7 @@ pub(super) fn for_each_target<T: Send>(
             .into_iter()
             .map(|thread| match thread.join() {
                 Ok(result) => result,
-                Err(_) => bail!("a client's thread died"),
+                Err(_) => bail!("a client thread panicked"),
             })
             .collect()
     })

@@ -148,7 +148,7 @@ impl Cluster {
 /// Returns a closed-loop load of 256-byte jobs on one tube.
 pub(super) fn closed_loop(mix: Mix, connections: usize, seconds: f64) -> Load {
     Load {
-        dialect: drive::Protocol::Beanstalk,
+        protocol: drive::Protocol::Beanstalk,
         mix,
         connections,
         depth: 1,
@@ -156,12 +156,12 @@ pub(super) fn closed_loop(mix: Mix, connections: usize, seconds: f64) -> Load {
         body_bytes: 256,
         tubes: 1,
         tube: None,
-        roam: 0,
+        rotate_tubes: 0,
         rate: None,
         warm_up: 1.0,
         seconds,
         threads: 1,
-        patience: 30.0,
+        timeout: 30.0,
     }
 }
 

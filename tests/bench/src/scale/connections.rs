@@ -66,7 +66,7 @@ pub(super) fn many_tubes(context: &ExperimentContext) -> anyhow::Result<Vec<Verd
     let ratio = many / one;
     Ok(vec![
         Verdict::without_target(
-            format!("{count} tubes watched on every node: until all stood"),
+            format!("{count} tubes watched on every node: time until all existed"),
             format!("{:.1} s", watch_time.as_secs_f64()),
         ),
         Verdict::new(
@@ -78,7 +78,7 @@ pub(super) fn many_tubes(context: &ExperimentContext) -> anyhow::Result<Vec<Verd
     ])
 }
 
-/// Returns the name that the load driver gives to this tube of `--roam`.
+/// Returns the name that the load driver gives to this tube of `--rotate-tubes`.
 fn roam_tube(number: usize) -> anyhow::Result<TubeName> {
     Ok(TubeName::parse(format!("roam-{number}").as_bytes())?)
 }

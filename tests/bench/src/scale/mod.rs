@@ -1,8 +1,7 @@
 //! `trellis-bench scale`: measures a Trellis cluster with many tubes, connections or jobs, with large bodies, and
 //! during disruptive events.
 //!
-//! Each experiment starts its own clusters and returns [`Verdict`]s: measured values, most of them with a target. The
-//! output calls a target a *bar*.
+//! Each experiment starts its own clusters and returns [`Verdict`]s: measured values, most of them with a target.
 
 mod backlog;
 mod client;
@@ -69,7 +68,10 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
         return Ok(true);
     }
     if let Some(unknown) = requested.iter().find(|item| !names.contains(item)) {
-        anyhow::bail!("--only names '{unknown}'; known are {}", names.join(", "));
+        anyhow::bail!(
+            "unknown experiment '{unknown}'; the experiments are {}",
+            names.join(", ")
+        );
     }
     raise_open_files_limit()?;
     let work_dir = WorkDir::new(&args.data_dir)?;
@@ -121,7 +123,7 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
     let rows = all_verdicts.iter().map(Verdict::row);
     println!(
         "\n{}",
-        table::format_table(&["what", "figure", "bar", ""], rows)
+        table::format_table(&["measurement", "result", "target", ""], rows)
     );
     if let Some(path) = &args.json {
         std::fs::write(path, serde_json::to_vec_pretty(&all_verdicts)?)

@@ -111,9 +111,9 @@ pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>
                 .map(|node| scope.spawn(move || request_snapshot(node)))
                 .collect();
             for pending in pending {
-                let response = pending
-                    .join()
-                    .map_err(|_| anyhow::anyhow!("a thread died that asked for a snapshot"))??;
+                let response = pending.join().map_err(|_| {
+                    anyhow::anyhow!("a thread that requested a snapshot panicked")
+                })??;
                 ensure!(
                     response.contains("wrote a snapshot"),
                     "a snapshot: {response}"
@@ -146,7 +146,7 @@ fn measure_during(
         let result = cluster.run_load(&background_load(LOAD_SECONDS));
         let elapsed = storm
             .join()
-            .map_err(|_| anyhow::anyhow!("the storm's thread died"))?;
+            .map_err(|_| anyhow::anyhow!("the storm's thread panicked"))?;
         Ok((result?, elapsed?))
     })
 }
@@ -160,7 +160,7 @@ fn latency_verdict(
     let ratio = p99_us(during)? / p99_us(baseline)?;
     let worst = table::main_latency(during).map_or(f64::NAN, |latency| latency.max_us);
     Ok(Verdict::new(
-        format!("{description}: put p99 of others / calm"),
+        format!("{description}: put p99 of other clients / baseline"),
         format!(
             "{ratio:.2} ({} and {}; worst {}; it took {:.2} s)",
             table::format_micros(p99_us(during)?),
@@ -189,7 +189,7 @@ pub(super) fn leadership_transfer(context: &ExperimentContext) -> anyhow::Result
     let median = gaps.get(1).copied().unwrap_or(f64::NAN);
     let formatted: Vec<String> = gaps.iter().map(|gap| table::format_micros(*gap)).collect();
     Ok(vec![Verdict::new(
-        "leadership handed over under 500 puts/s, no operation failed: the slowest put",
+        "leadership transfer under 500 puts/s, no operation failed: the slowest put",
         format!(
             "median {} of {}",
             table::format_micros(median),

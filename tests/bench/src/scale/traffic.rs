@@ -90,13 +90,11 @@ pub(super) fn churn(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>>
     let (early, late) = (largest(early), largest(late));
     ensure!(
         early.is_finite() && late.is_finite(),
-        "--minutes is {minutes}; two looks at the disk take at least half a minute"
+        "--minutes is {minutes}; two measurements of disk usage take at least half a minute"
     );
     Ok(vec![
         Verdict::new(
-            format!(
-                "{minutes} min of cycles, 64 connections, beside one old job: disk of all nodes"
-            ),
+            format!("{minutes} min of cycles, 64 connections, with one old job: disk of all nodes"),
             format!(
                 "at most {} in the first half, {} in the second",
                 format_bytes(early),

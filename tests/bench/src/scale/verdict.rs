@@ -6,50 +6,54 @@ use serde::Serialize;
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Verdict {
     /// A description of what was measured.
-    pub(crate) what: String,
+    #[serde(rename = "what")]
+    pub(crate) description: String,
     /// The measured value, formatted with its unit.
-    pub(crate) figure: String,
+    #[serde(rename = "figure")]
+    pub(crate) value: String,
     /// The target as text, or empty if there is none.
-    pub(crate) bar: String,
+    #[serde(rename = "bar")]
+    pub(crate) target: String,
     /// Whether the target was met, or `None` if there is no target.
-    pub(crate) holds: Option<bool>,
+    #[serde(rename = "holds")]
+    pub(crate) is_met: Option<bool>,
 }
 
 impl Verdict {
-    pub(crate) fn without_target(what: impl Into<String>, figure: impl Into<String>) -> Self {
+    pub(crate) fn without_target(description: impl Into<String>, value: impl Into<String>) -> Self {
         Self {
-            what: what.into(),
-            figure: figure.into(),
-            bar: String::new(),
-            holds: None,
+            description: description.into(),
+            value: value.into(),
+            target: String::new(),
+            is_met: None,
         }
     }
 
-    /// Creates a verdict for a value that has a target. `holds` says whether it was met.
+    /// Creates a verdict for a value that has a target. `is_met` says whether it was met.
     pub(crate) fn new(
-        what: impl Into<String>,
-        figure: impl Into<String>,
+        description: impl Into<String>,
+        value: impl Into<String>,
         target: impl Into<String>,
-        holds: bool,
+        is_met: bool,
     ) -> Self {
         Self {
-            what: what.into(),
-            figure: figure.into(),
-            bar: target.into(),
-            holds: Some(holds),
+            description: description.into(),
+            value: value.into(),
+            target: target.into(),
+            is_met: Some(is_met),
         }
     }
 
     pub(crate) fn row(&self) -> Vec<String> {
-        let status = match self.holds {
-            Some(true) => "holds",
-            Some(false) => "FALLS SHORT",
+        let status = match self.is_met {
+            Some(true) => "met",
+            Some(false) => "MISSED",
             None => "",
         };
         vec![
-            self.what.clone(),
-            self.figure.clone(),
-            self.bar.clone(),
+            self.description.clone(),
+            self.value.clone(),
+            self.target.clone(),
             status.to_owned(),
         ]
     }

@@ -126,7 +126,7 @@ impl Server {
                 for child in &mut self.children {
                     if let Some(status) = child.try_wait()? {
                         bail!(
-                            "{} ended at once ({status}); see {}",
+                            "{} exited during startup ({status}); see {}",
                             self.name,
                             self.log.display()
                         );

@@ -74,7 +74,10 @@ impl Server {
             // Start the nodes one at a time, so that the first creates the cluster and the others join it.
             server.wait_until_serving(index + 1)?;
         }
-        ensure!(server.pids().len() == usize::from(NODES), "a node is gone");
+        ensure!(
+            server.pids().len() == usize::from(NODES),
+            "a node has exited"
+        );
         Ok(server)
     }
 }

@@ -40,7 +40,7 @@ fn check_samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<F
         .filter(|sample| run.groups.group_of(&sample.node) == Some(group))
         .filter_map(|sample| Some((sample.applied_index, sample.cluster_time?, sample)))
         .collect();
-    let label = "samples of the cluster's time".to_owned();
+    let label = "cluster time samples".to_owned();
     *coverage.conditions.entry(label).or_default() += samples.len() as u64;
     samples.sort_by_key(|(applied, now, _)| (*applied, *now));
     // Allow some tolerance, because a node reads its index and its time separately while it continues to apply entries.
@@ -52,7 +52,7 @@ fn check_samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<F
             && now.saturating_add(tolerance_ms) < highest_time
         {
             let description = format!(
-                "the cluster's time was {highest_time} ms at applied index {highest_index} and {now} ms at {applied}"
+                "cluster time was {highest_time} ms at applied index {highest_index} and {now} ms at {applied}"
             );
             let lines = vec![
                 format_sample(run, highest_sample),
@@ -135,7 +135,7 @@ fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Opti
                     || !was_down(run, group, put.invoked_at, op.completed_at));
             if is_too_old || next_second_due.saturating_add(late) < op.invoked_at {
                 let description = format!(
-                    "job {} is {} s old, and yet between {:.3} s and {:.3} s have gone by since its put",
+                    "job {} is {} s old, but between {:.3} s and {:.3} s have passed since its put",
                     job.params.id,
                     stats.age,
                     seconds(op.invoked_at.saturating_sub(put_at)),
@@ -154,7 +154,7 @@ fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Opti
     }
     coverage
         .conditions
-        .insert("ages of jobs".to_owned(), ages_checked);
+        .insert("job ages".to_owned(), ages_checked);
     None
 }
 
@@ -174,12 +174,12 @@ fn check_reserve_timeouts(run: &Run) -> Option<Finding> {
         }
         let waited = op.completed_at - op.invoked_at;
         let description = match timeout {
-            None => "a wait without an end timed out".to_owned(),
+            None => "a reserve without a timeout timed out".to_owned(),
             // A draining node answers within a second, so that the client can settle its jobs (docs/COMPAT.md).
             Some(_) if run.is_during_drain(op) => return None,
             Some(timeout) if waited.saturating_add(early) < timeout.as_ms() * MILLI => {
                 format!(
-                    "a wait of {} s timed out after {:.3} s",
+                    "a reserve with a timeout of {} s timed out after {:.3} s",
                     timeout.0,
                     seconds(waited)
                 )

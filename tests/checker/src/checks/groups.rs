@@ -36,7 +36,7 @@ fn check_id_groups(run: &Run) -> Option<Finding> {
         };
         let owners = run.groups.owners(tube);
         let description = format!(
-            "a put into tube {tube} of {owners:?} was given the id {job}, which is of group {}",
+            "a put into tube {tube} of {owners:?} got the ID {job}, which belongs to group {}",
             job.group()
         );
         let excerpt = display::format_ops(run, [index]);
@@ -74,8 +74,9 @@ fn check_majorities(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
         };
         requests += 1;
         if op.is_acknowledged() {
-            let description =
-                format!("group {group} had no majority, and yet somebody answered for it");
+            let description = format!(
+                "group {group} had no majority, but a node acknowledged an operation for it"
+            );
             let excerpt = display::format_ops(run, [index]);
             return Some(Finding::new(
                 run,
@@ -86,7 +87,7 @@ fn check_majorities(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
             ));
         }
     }
-    let label = "questions to a group without a majority".to_owned();
+    let label = "requests to a group without a majority".to_owned();
     coverage.conditions.insert(label, requests);
     None
 }
@@ -159,7 +160,7 @@ fn check_cross_group_reserves(
         (count, slowest) = (count + 1, latency.max(slowest));
         if latency > DELIVERY_DELAY_MAX && finding.is_none() {
             let description = format!(
-                "job {} was ready for {:.3} s beside one who waited for it",
+                "job {} was ready for {:.3} s while a reserve was blocked on its tube",
                 job_history.params.id,
                 latency as f64 / SECOND as f64
             );
@@ -174,8 +175,14 @@ fn check_cross_group_reserves(
         }
     }
     let conditions = &mut coverage.conditions;
-    conditions.insert("jobs for who waits in several groups".to_owned(), count);
-    conditions.insert("ms the slowest took".to_owned(), slowest / MILLI);
+    conditions.insert(
+        "jobs for reserves blocked in several groups".to_owned(),
+        count,
+    );
+    conditions.insert(
+        "ms for the slowest delivery across groups".to_owned(),
+        slowest / MILLI,
+    );
     finding
 }
 
@@ -255,8 +262,14 @@ fn check_fault_isolation(run: &Run, coverage: &mut Coverage) -> Option<Finding> 
         }
     }
     let conditions = &mut coverage.conditions;
-    conditions.insert("answers of a group beside a broken one".to_owned(), count);
-    conditions.insert("ms the slowest of these took".to_owned(), slowest / MILLI);
+    conditions.insert(
+        "replies of a healthy group while another had a fault".to_owned(),
+        count,
+    );
+    conditions.insert(
+        "ms for the slowest reply of a healthy group".to_owned(),
+        slowest / MILLI,
+    );
     first_finding
 }
 
@@ -281,7 +294,7 @@ fn was_unavailable(op: &Operation) -> bool {
 
 fn isolation_finding(run: &Run, group: GroupId, index: usize, latency: Nanos) -> Finding {
     let description = format!(
-        "nothing was broken in group {group}, and yet it took {:.3} s for what concerns it alone, or refused it",
+        "group {group} had no fault, but an operation on it alone was slow or refused ({:.3} s)",
         latency as f64 / SECOND as f64
     );
     let excerpt = display::format_ops(run, [index]);

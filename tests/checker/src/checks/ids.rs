@@ -26,7 +26,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
                 run,
                 Invariant::I7,
                 op.completed_at,
-                format!("two puts were given the id {job}"),
+                format!("two puts got the ID {job}"),
                 display::format_ops(run, [first, index]),
             ));
         }
@@ -34,7 +34,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     }
     coverage
         .conditions
-        .insert("ids in order".to_owned(), puts.len() as u64);
+        .insert("IDs checked for order".to_owned(), puts.len() as u64);
 
     for group in run.groups.all() {
         let group_puts = puts.iter().copied();
@@ -66,7 +66,7 @@ fn check_increasing(run: &Run, puts: Vec<(usize, u64)>) -> Option<Finding> {
                 run,
                 Invariant::I7,
                 run.ops[index].completed_at,
-                format!("a later put was given the smaller id {id}, after {largest_id}"),
+                format!("a later put got the smaller ID {id}, after {largest_id}"),
                 display::format_ops(run, [earlier, index]),
             ));
         }

@@ -305,7 +305,7 @@ impl<'a> SearchScope<'a> {
         let (invariant, violation) = violated_rule.map_or(
             (
                 crate::Invariant::I17,
-                "no order of its operations explains the answers",
+                "no order of its operations explains the replies",
             ),
             |rule| (rule.invariant(), rule.violation_text()),
         );

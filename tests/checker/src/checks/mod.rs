@@ -75,7 +75,7 @@ fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
     let mut reasons = Vec::new();
     let mut require = |label: &str, actual: u64, minimum: u64| {
         if actual < minimum {
-            reasons.push(format!("{actual} {label}; at least {minimum} are demanded"));
+            reasons.push(format!("{actual} {label}; at least {minimum} are required"));
         }
     };
     require(
@@ -85,7 +85,7 @@ fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
     );
     require("faults took effect", coverage.faults, requirements.faults);
     require(
-        "nodes told their final state",
+        "nodes reported their final state",
         coverage.finals,
         requirements.finals,
     );

@@ -47,9 +47,10 @@ pub(super) fn check(
             findings.push(finding);
         }
     }
-    coverage
-        .conditions
-        .insert("reserves against what was surely ready".to_owned(), checked);
+    coverage.conditions.insert(
+        "reserves compared with jobs known to be ready".to_owned(),
+        checked,
+    );
     findings
 }
 
@@ -190,13 +191,15 @@ fn first_violation(
             Some(job) => (
                 Invariant::I8,
                 format!(
-                    "{} was delivered while {waiting} was ready and better",
+                    "{} was delivered while {waiting} was ready and ahead of it",
                     partition.describe_job(run, *job)
                 ),
             ),
             None => (
                 Invariant::I17,
-                format!("nothing was ready in tube {name}, somebody was told, while {waiting} was"),
+                format!(
+                    "a client was told that tube {name} had no ready job, while {waiting} was ready"
+                ),
             ),
         };
         let put = delivered.map(|job| partition.jobs[job].put);

@@ -21,7 +21,7 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
     );
     if let Some(drain_phase) = &run.drain_phase {
         if !drain_phase.drained {
-            let description = format!("what was to drain did not: {}", drain_phase.remainder);
+            let description = format!("the drain phase did not finish: {}", drain_phase.remainder);
             findings.push(Finding::new(
                 run,
                 Invariant::I6,
@@ -42,7 +42,7 @@ fn check_no_job_left(run: &Run, partition: &Partition) -> Option<Finding> {
     run.final_states.iter().find_map(|state| {
         let job = state.jobs.first()?;
         let description = format!(
-            "everything had been drained, and yet {} holds {} jobs, the first of them {} ({})",
+            "the drain phase finished, but {} has {} jobs, starting with {} ({})",
             state.node,
             state.jobs.len(),
             job.job,
@@ -60,7 +60,7 @@ fn check_no_job_left(run: &Run, partition: &Partition) -> Option<Finding> {
             Reply::JobStats(job.clone())
         ));
         if job.state == JobState::Reserved {
-            lines.push("nobody is left who could hold it".to_owned());
+            lines.push("no remaining session could have reserved it".to_owned());
         }
         Some(Finding::new(
             run,
@@ -87,7 +87,7 @@ fn check_unknown_jobs(run: &Run, partition: &Partition) -> Option<Finding> {
             .filter(|id| !partition.by_id.contains_key(id))
             .collect();
         let description = format!(
-            "{} holds {} jobs that nobody put, job {} among them; {unseen_puts} puts have an unknown outcome",
+            "{} has {} jobs that no client put, including job {}; {unseen_puts} puts have an unknown outcome",
             state.node,
             unknown_ids.len(),
             unknown_ids.iter().min()?

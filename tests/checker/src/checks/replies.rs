@@ -55,7 +55,7 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
                 let Some((key, (put, put_body))) =
                     body.key.as_deref().and_then(|key| puts.get_key_value(key))
                 else {
-                    let description = format!("job {job} has a body that nobody put");
+                    let description = format!("job {job} has a body that no client put");
                     let put_op = partition
                         .by_id
                         .get(&job.0)
@@ -70,7 +70,7 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
                 };
                 if body != *put_body {
                     let description = format!(
-                        "the body [{key}] of job {job} went in as {} bytes with CRC {:08x} and came out as {} bytes with CRC {:08x}",
+                        "the body [{key}] of job {job} was put as {} bytes with CRC {:08x} and returned as {} bytes with CRC {:08x}",
                         put_body.bytes, put_body.crc, body.bytes, body.crc
                     );
                     report(Invariant::I20, index, description, vec![*put, index]);
@@ -78,11 +78,12 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
                 let (first_id, first) = *ids.entry(key).or_insert((*job, index));
                 if first_id != *job {
                     let description =
-                        format!("what was put as [{key}] has the ids {first_id} and {job}");
+                        format!("the put of [{key}] has two IDs, {first_id} and {job}");
                     report(Invariant::I7, index, description, vec![*put, first, index]);
                 }
                 if call.job().is_some_and(|requested| requested != *job) {
-                    let description = format!("another job was asked for than {job}");
+                    let description =
+                        format!("the reply contains job {job}, which was not requested");
                     report(Invariant::I17, index, description, vec![index]);
                 }
                 if let (Call::Reserve { tubes, .. }, Call::Put { tube, .. }) =
@@ -90,7 +91,7 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
                     && !tubes.contains(tube)
                 {
                     let description = format!(
-                        "job {job} of tube {tube} was delivered to one who does not watch it"
+                        "job {job} of tube {tube} was delivered to a client that does not watch that tube"
                     );
                     report(Invariant::I8, index, description, vec![*put, index]);
                 }
@@ -101,19 +102,22 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
                     .is_some_and(|since| *since < op.completed_at);
                 if !has_reserved && reported_connections.insert(op.connection) {
                     let description =
-                        "DEADLINE_SOON was said to one who never held a job".to_owned();
+                        "DEADLINE_SOON was sent to a client that never held a job".to_owned();
                     report(Invariant::I5, index, description, vec![index]);
                 }
             }
             (Reply::JobStats(stats), Call::StatsJob { job }) => {
                 if stats.job != *job {
-                    let description = format!("another job was asked for than {}", stats.job);
+                    let description = format!(
+                        "the reply describes job {}, which was not requested",
+                        stats.job
+                    );
                     report(Invariant::I17, index, description, vec![index]);
                 }
             }
             (reply, call) => {
                 if !is_valid_reply(reply, call) {
-                    let description = "the answer fits no such question".to_owned();
+                    let description = "the reply is not valid for this request".to_owned();
                     report(Invariant::I17, index, description, vec![index]);
                 }
             }

@@ -19,7 +19,7 @@ pub enum ReadError {
         source: std::io::Error,
     },
     /// The line is not a valid record.
-    #[error("line {line} is no record of a history")]
+    #[error("line {line} is not a history record")]
     Json {
         /// The line number, starting at 1.
         line: u64,

@@ -90,25 +90,25 @@ impl Rule {
     /// Describes a violation of this rule, for a finding.
     pub(crate) fn violation_text(self) -> &'static str {
         match self {
-            Self::FreshReads => "an answer shows a state that was over, or never was",
-            Self::JobCounters => "stats-job counts something else than what happened",
-            Self::HolderOnly => "somebody changed it who no longer held it",
-            Self::TtrNotEarly => "its hold ended before the TTR had run out",
-            Self::TtrNotLate => "its hold outlived the TTR",
-            Self::DelayNotEarly => "it matured before its delay was over",
-            Self::DelayNotLate => "it was still delayed after its delay was over",
+            Self::FreshReads => "a reply shows a stale or impossible state",
+            Self::JobCounters => "the stats-job counters do not match the job's history",
+            Self::HolderOnly => "a client changed it after losing its reservation",
+            Self::TtrNotEarly => "its reservation ended before the TTR expired",
+            Self::TtrNotLate => "its reservation outlived the TTR",
+            Self::DelayNotEarly => "it became ready before its delay expired",
+            Self::DelayNotLate => "it was still delayed after its delay expired",
             Self::ReservationLasts => {
-                "its hold ended although its holder was alive and the TTR had not run out"
+                "its reservation ended although its holder was alive and the TTR had not expired"
             }
-            Self::FreshNotFound => "somebody was refused what a job in that state allows",
-            Self::SingleReservation => "two held it at the same time",
+            Self::FreshNotFound => "a command was refused although the job's state allows it",
+            Self::SingleReservation => "two clients held it at the same time",
             Self::StaysDeleted => "it came back after it had been deleted",
-            Self::NoLoss => "it is gone, and nobody deleted it",
-            Self::DeliveryOrder => "a worse job was delivered while a better one was ready",
-            Self::EmptyOnTimeout => "somebody was told that nothing is ready while something was",
+            Self::NoLoss => "it disappeared without being deleted",
+            Self::DeliveryOrder => "a job was delivered while one ahead of it was ready",
+            Self::EmptyOnTimeout => "a client was told that no job was ready while one was",
             Self::PeekOrder => "a peek shows a job that was not the first",
-            Self::Pauses => "a paused tube delivered",
-            Self::TubeCounters => "stats-tube counts something else than what is there",
+            Self::Pauses => "a paused tube delivered a job",
+            Self::TubeCounters => "the stats-tube counters do not match the tube's jobs",
         }
     }
 }

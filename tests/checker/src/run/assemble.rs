@@ -13,15 +13,15 @@ use crate::{
 /// The records do not form a valid history.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HistoryError {
-    #[error("the first record is no header")]
+    #[error("the first record is not a header")]
     NoHeader,
     /// The header has a format version that this checker does not support.
-    #[error("it has version {found}; this checker reads {VERSION}")]
+    #[error("the history has version {found}; this checker reads version {VERSION}")]
     Version { found: u32 },
     #[error("there are two headers")]
     TwoHeaders,
     /// The operation with this ID has an outcome but no earlier request.
-    #[error("operation {0} ends without having begun")]
+    #[error("operation {0} has an outcome but no request")]
     NotInvoked(u64),
     /// The operation with this ID has two requests or two outcomes.
     #[error("operation {0} begins or ends twice")]

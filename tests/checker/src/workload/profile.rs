@@ -32,7 +32,7 @@ pub struct Profile {
 
 /// No profile has the requested name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the profile is {found:?}; allowed are {allowed}")]
+#[error("unknown profile {found:?}; the profiles are {allowed}")]
 pub struct UnknownProfileError {
     found: String,
     allowed: String,

@@ -135,7 +135,7 @@ impl Fixture {
     pub(crate) fn with_requirements(demands: Requirements) -> Self {
         let header = Header {
             version: VERSION,
-            instrument: "story".to_owned(),
+            instrument: "test".to_owned(),
             seed: 0,
             commit: String::new(),
             profile: String::new(),

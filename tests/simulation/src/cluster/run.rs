@@ -98,7 +98,7 @@ impl Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for violation in &self.wrong {
-            writeln!(f, "BROKEN {violation}")?;
+            writeln!(f, "VIOLATION {violation}")?;
         }
         match &self.verdict {
             Some(verdict) => write!(f, "{verdict}"),
@@ -263,7 +263,7 @@ fn run_phases(
         (0..world.clients.nodes.len()).all(|index| world.hosts[index].is_ready())
             && all_are_voters(world, extra_host)
     }) {
-        return abort_run(world, "not everybody is well again");
+        return abort_run(world, "not all nodes have recovered");
     }
 
     clients.stopped.store(true, Ordering::Relaxed);
@@ -277,7 +277,7 @@ fn run_phases(
     if !world.run_until(LAST_REPLIES_TIMEOUT_MS, |_| {
         running_clients.load(Ordering::Relaxed) == 0
     }) {
-        return abort_run(world, "a client hears no last answer");
+        return abort_run(world, "a client has not received its last reply");
     }
     let drained = Arc::new(Mutex::new(None));
     let slot = drained.clone();
@@ -289,7 +289,7 @@ fn run_phases(
     let timeout_ms = u64::try_from(DRAIN_TIMEOUT.as_millis()).unwrap_or(u64::MAX) * 2;
     world.run_until(timeout_ms, |_| drained.lock().is_some());
     if drained.lock().is_none() {
-        return abort_run(world, "draining does not end");
+        return abort_run(world, "the drain phase does not finish");
     }
     // The checker reports scenarios that do not complete.
     world.run_until(COMPLETION_TIMEOUT.as_secs() * 1_000, |_| {
@@ -297,7 +297,7 @@ fn run_phases(
     });
     scenarios.abort();
     if !world.run_until(10_000, all_converged) {
-        return abort_run(world, "not all nodes come to the same state");
+        return abort_run(world, "the nodes do not converge");
     }
     record_final_states(world)
 }
@@ -349,7 +349,7 @@ fn record_final_states(world: &mut World) -> bool {
         match state {
             Some(Ok(state)) => clients.recorder.write(&Record::Final(state)),
             Some(Err(message)) => return abort_run(world, &message),
-            None => return abort_run(world, "reading the final state does not end"),
+            None => return abort_run(world, "reading the final state does not finish"),
         }
     }
     true

@@ -124,16 +124,16 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
     if outcome.passed() {
         totals.passed += 1;
         if totals.passed.is_multiple_of(PROGRESS_INTERVAL) {
-            println!("{} sound, {label}", totals.passed);
+            println!("{} passed, {label}", totals.passed);
         }
         return true;
     }
     println!("{output}");
     if outcome.is_inconclusive() {
-        println!("{label}: REJECTED");
+        println!("{label}: INCONCLUSIVE");
         totals.inconclusive.push(seed);
     } else {
-        println!("{label}: BROKEN");
+        println!("{label}: FAILED");
         totals.failed.push(seed);
     }
     false
@@ -208,7 +208,7 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
                 child.kill().map_err(describe_error)?;
                 child.wait().map_err(describe_error)?;
                 return Err(format!(
-                    "it hangs; {} s is the bound",
+                    "it did not finish within {} s",
                     SEED_ELAPSED_MAX.as_secs()
                 ));
             }
@@ -223,13 +223,13 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
     let _ = std::fs::remove_file(&outcome_file);
     match outcome {
         Ok(outcome) => Ok((outcome, output)),
-        Err(reason) => Err(format!("it told no outcome ({reason})\n{output}")),
+        Err(reason) => Err(format!("it reported no outcome ({reason})\n{output}")),
     }
 }
 
 fn print_totals(totals: &Totals, elapsed: Duration) {
     println!(
-        "{} sound, {} rejected {:?}, {} broken {:?}; {} operations acknowledged, {} unknown",
+        "{} passed, {} inconclusive {:?}, {} failed {:?}; {} operations acknowledged, {} unknown",
         totals.passed,
         totals.inconclusive.len(),
         totals.inconclusive,
@@ -240,7 +240,7 @@ fn print_totals(totals: &Totals, elapsed: Duration) {
     );
     let real_seconds = elapsed.as_secs_f64();
     println!(
-        "{:.0} simulated seconds in {real_seconds:.0} s: {:.1} cluster seconds, {:.1} node seconds a second",
+        "{:.0} simulated seconds in {real_seconds:.0} s: {:.1} cluster seconds, {:.1} node seconds per second",
         totals.simulated_ms as f64 / 1e3,
         totals.simulated_ms as f64 / 1e3 / real_seconds,
         totals.node_ms as f64 / 1e3 / real_seconds,

@@ -290,7 +290,10 @@ impl World {
                 continue;
             };
             if status.doors_open && host.copy_of.is_some() {
-                let message = format!("{} lets clients in, a copy of {}", host.name, status.name);
+                let message = format!(
+                    "{} accepts clients although it is a copy of {}",
+                    host.name, status.name
+                );
                 self.violations.push(message);
             }
             if status.stage == "stopped" {
@@ -317,7 +320,7 @@ impl World {
             });
             if status.digest_mismatches > 0 {
                 let message = format!(
-                    "{} found a replica with another digest",
+                    "{} found a replica with a different digest",
                     self.hosts[index].name
                 );
                 self.violations.push(message);

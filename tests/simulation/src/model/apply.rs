@@ -118,7 +118,7 @@ impl Applier {
         let last_seq = view.map_or(0, |view| view.last_seq);
         let previous_seq = seq.saturating_sub(1);
         match rule {
-            Rule::Holes if open == Some(incarnation) && seq > last_seq + 1 => {
+            Rule::RejectGaps if open == Some(incarnation) && seq > last_seq + 1 => {
                 self.set_last_seq(incarnation, previous_seq)?;
             }
             Rule::Dedupe if open == Some(incarnation) && seq <= last_seq => {
@@ -128,10 +128,10 @@ impl Applier {
             }
             Rule::Unopened if open.is_none() => self.set_last_seq(incarnation, previous_seq)?,
             Rule::ExemptClose
-            | Rule::ExemptEndWait
+            | Rule::ExemptCancelReserve
             | Rule::ExemptTubeRef
-            | Rule::AllLater
-            | Rule::CloseWaitFirst
+            | Rule::SkipLaterCommands
+            | Rule::CancelReserveFirst
                 if open == Some(incarnation) && seq == last_seq + 1 =>
             {
                 return self.apply_item_by_item(batch, rule);
@@ -157,7 +157,7 @@ impl Applier {
             };
             let exempt = match item.command {
                 Command::CloseSession { .. } => rule != Rule::ExemptClose,
-                Command::CancelReserve => rule != Rule::ExemptEndWait,
+                Command::CancelReserve => rule != Rule::ExemptCancelReserve,
                 // If its rule is dropped, this command is skipped whenever a session of the incarnation has a blocked
                 // reserve.
                 Command::TubeRef { .. } => {
@@ -169,7 +169,7 @@ impl Applier {
                 _ => false,
             };
             let follows_skipped =
-                rule != Rule::AllLater && skipped_connections.contains(&item.connection);
+                rule != Rule::SkipLaterCommands && skipped_connections.contains(&item.connection);
             if !exempt
                 && (follows_skipped
                     || self.machine.is_waiting(session)
@@ -181,7 +181,7 @@ impl Applier {
             }
             if matches!(item.command, Command::CloseSession { .. }) {
                 skipped_connections.insert(item.connection);
-                if rule == Rule::CloseWaitFirst {
+                if rule == Rule::CancelReserveFirst {
                     self.release_reservations(|holder| holder == session)?;
                     // Cancel the blocked reserve only now. If it received one of the released jobs, the closed session
                     // keeps that job.
@@ -282,7 +282,7 @@ impl Applier {
             (LeaderCommand::OpenIncarnation(incarnation), _) => {
                 return self.apply_open(*incarnation, rule);
             }
-            (LeaderCommand::SuspendIncarnation(_), Rule::PassedOver) => return Ok(()),
+            (LeaderCommand::SuspendIncarnation(_), Rule::SkipSuspended) => return Ok(()),
             (LeaderCommand::ResumeIncarnation(incarnation), Rule::ResumeOffers) => {
                 if let Some(view) = self.machine.incarnation(incarnation.node)
                     && view.open == Some(*incarnation)
@@ -306,8 +306,8 @@ impl Applier {
     fn apply_open(&mut self, incarnation: IncarnationId, rule: Rule) -> Result<(), String> {
         if let Some(view) = self.machine.incarnation(incarnation.node) {
             let forgets_epoch = match rule {
-                Rule::HigherRun => view.open != Some(incarnation),
-                Rule::HighestRemembered => view.open.is_none(),
+                Rule::HigherEpoch => view.open != Some(incarnation),
+                Rule::RememberEpoch => view.open.is_none(),
                 Rule::RepeatedOpen if view.open == Some(incarnation) => {
                     return self.set_last_seq(incarnation, 0);
                 }

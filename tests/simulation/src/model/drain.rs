@@ -24,5 +24,5 @@ pub(crate) fn drain(
         trace.push(action);
         world.step(action, setup)?;
     }
-    Err(format!("RESTLESS: no rest after {STEPS_MAX} steps"))
+    Err(format!("LIVELOCK: not quiescent after {STEPS_MAX} steps"))
 }

@@ -77,7 +77,7 @@ fn summarize(reply: &CommandReply) -> ReplySummary {
         CommandReply::Released => ("RELEASED", 0),
         CommandReply::NotFound | CommandReply::ReservedBy(_) => ("NOT_FOUND", 0),
         CommandReply::OutOfMemory => ("OUT_OF_MEMORY", 0),
-        _ => ("another word", 0),
+        _ => ("another reply", 0),
     }
 }
 
@@ -216,11 +216,13 @@ impl InvariantChecker {
             };
             if self.ended.contains(&batch.incarnation) {
                 return Err(format!(
-                    "ENDED: a command of {session}, which is over, took effect"
+                    "ENDED: a command of {session}, which has ended, took effect"
                 ));
             }
             let Some(record) = self.sessions.get_mut(&session) else {
-                return Err(format!("STRANGER: a command of {session} took effect"));
+                return Err(format!(
+                    "UNKNOWN_SESSION: a command of {session} took effect"
+                ));
             };
             match item.command {
                 Command::CloseSession { .. } => {
@@ -237,13 +239,13 @@ impl InvariantChecker {
             let index = record.script_index(setup, command);
             let Some(index) = index else {
                 return Err(format!(
-                    "DOUBLE: {session} did {:?} more often than it was said",
+                    "DUPLICATE: {session} executed {:?} more often than the client sent it",
                     item.command
                 ));
             };
             if record.closed {
                 return Err(format!(
-                    "CLOSED: #{index} of {session} took effect behind its end"
+                    "CLOSED: #{index} of {session} took effect after the session was closed"
                 ));
             }
             record.check_order(setup, session, index)?;
@@ -258,7 +260,9 @@ impl InvariantChecker {
                         && may_block
                         && self.suspended.contains(&batch.incarnation)
                     {
-                        return Err(format!("ABSENT: job {job} went to {session}, suspended"));
+                        return Err(format!(
+                            "SUSPENDED: job {job} went to {session}, which is suspended"
+                        ));
                     }
                     if keyword == "DELETED"
                         && let Command::Delete { job } = command
@@ -285,7 +289,7 @@ impl InvariantChecker {
         let summary = summarize(reply);
         if summary.0 == "RESERVED" && self.suspended.contains(&session.incarnation) {
             return Err(format!(
-                "ABSENT: job {} went to {session}, suspended",
+                "SUSPENDED: job {} went to {session}, which is suspended",
                 summary.1
             ));
         }
@@ -321,21 +325,25 @@ impl InvariantChecker {
                 .incarnation(session.incarnation.node)
                 .and_then(|view| view.open);
             if open != Some(session.incarnation) {
-                return Err(format!("GONE: {session} of an ended origin holds or waits"));
+                return Err(format!(
+                    "LEAKED: {session} of an ended incarnation has a reservation or a blocked reserve"
+                ));
             }
             if self
                 .sessions
                 .get(&session)
                 .is_none_or(|record| record.closed)
             {
-                return Err(format!("GONE: {session} is over and holds or waits"));
+                return Err(format!(
+                    "LEAKED: {session} has ended but has a reservation or a blocked reserve"
+                ));
             }
         }
         for (job, delivered) in &self.deliveries {
             let view = machine.job(JobId(*job), machine.now());
             if let Some(view) = view.filter(|view| view.reserves < *delivered) {
                 return Err(format!(
-                    "UNCOUNTED: job {job} was reserved {} times, and {delivered} clients were told",
+                    "UNCOUNTED: job {job} was reserved {} times, and {delivered} clients received it",
                     view.reserves
                 ));
             }
@@ -367,7 +375,7 @@ impl InvariantChecker {
         let script = &setup.scripts[record.node][record.client];
         let Some(command) = script.get(index) else {
             return Err(format!(
-                "REPLY: {reply:?} to {session}, which said nothing more"
+                "REPLY: {reply:?} to {session}, which has no pending request"
             ));
         };
         if record.taken_over.remove(&index) == Some(reply) && record.revoked.remove(&index) {
@@ -407,7 +415,7 @@ impl InvariantChecker {
         }
         if outcome != Some(&reply) {
             return Err(format!(
-                "REPLY: {session} hears {reply:?} to #{index} {command:?}, whose outcome is {outcome:?}"
+                "REPLY: {session} receives {reply:?} to #{index} {command:?}, whose outcome is {outcome:?}"
             ));
         }
         match reply.0 {
@@ -512,7 +520,9 @@ impl SessionRecord {
             return Ok(());
         }
         if index < self.next_to_apply {
-            return Err(format!("DOUBLE: #{index} of {session} took effect twice"));
+            return Err(format!(
+                "DUPLICATE: #{index} of {session} took effect twice"
+            ));
         }
         if self.withdrawn.contains(&index) {
             return Err(format!("WITHDRAWN: #{index} of {session} took effect"));

@@ -142,7 +142,7 @@ impl World {
         }
         let incarnation = stream.incarnation;
         let mut leases = leadership.leases.clone();
-        if setup.drops(Rule::LeaseWithdrawn) {
+        if setup.drops(Rule::LeaseRevoked) {
             leases.on_resume_applied(incarnation, leases.revocations(incarnation), 0);
         }
         if leadership.live[node] {
@@ -217,10 +217,10 @@ impl World {
         if !is_appended {
             node_state.suffix.truncate(previous_len);
         }
-        if setup.drops(Rule::Doubt) {
+        if setup.drops(Rule::ResetStreams) {
             incarnations.clear();
         }
-        if setup.drops(Rule::DoubtEvery) {
+        if setup.drops(Rule::ResetAllStreams) {
             incarnations.truncate(1);
         }
         if let Some(leadership) = &mut node_state.leadership {

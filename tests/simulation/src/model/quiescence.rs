@@ -31,7 +31,7 @@ impl World {
             if setup.drops(Rule::HalfClosedPolls) {
                 table.forget_hang_up();
             }
-            if setup.drops(Rule::SureReference) {
+            if setup.drops(Rule::AppliedTubeRef) {
                 table.assume_tube_refs_applied();
             }
             table.submit_ready_polls(&node_state.machine, node_state.now);
@@ -107,12 +107,14 @@ impl World {
                     client.unanswered = client.unanswered.saturating_sub(1);
                     let half_closed = client.half_closed;
                     if matches!(*output, "INTERNAL_ERROR" | "DRAINING") && node_state.now == 0 {
-                        return Err(format!("ERROR: {session} hears {output} for no reason"));
+                        return Err(format!("ERROR: {session} receives {output} for no reason"));
                     }
                     if *output == "USING"
                         && !node_state.machine.has_reference(incarnation, &other_tube())
                     {
-                        return Err(format!("TUBE: {session} hears USING, the tube is not kept"));
+                        return Err(format!(
+                            "TUBE: {session} receives USING, but the tube has no reference"
+                        ));
                     }
                     let outcome_unknown = outputs[position + 1..].iter().any(|(other, output)| {
                         other == connection
@@ -174,7 +176,7 @@ impl World {
             let earliest = started_at.max(self.trimmed);
             if (earliest..=log_len).all(|len| self.machine_at(len).would_reserve(&tubes)) {
                 return Err(format!(
-                    "LIE: a poll of node {node} hears TIMED_OUT beside a ready job"
+                    "FALSE_TIMEOUT: a poll of node {node} gets TIMED_OUT although a job is ready"
                 ));
             }
         }
@@ -216,7 +218,7 @@ impl World {
     pub fn check_quiescent(&self) -> Result<(), String> {
         for node in 0..NODES {
             self.check_node_quiescent(node)
-                .map_err(|message| format!("REST: {message}"))?;
+                .map_err(|message| format!("QUIESCENCE: {message}"))?;
         }
         Ok(())
     }
@@ -228,12 +230,12 @@ impl World {
             return Err(format!("node {node} is down"));
         };
         if table.open_incarnation() != Some(incarnation) {
-            return Err(format!("the origin of node {node} is not open"));
+            return Err(format!("the incarnation of node {node} is not open"));
         }
         let batches = table.unapplied_batches();
         if batches > 0 {
             return Err(format!(
-                "node {node} has {batches} batches that nobody applies"
+                "node {node} has {batches} batches that are never applied"
             ));
         }
         let view = self.committed_machine.incarnation(node_id(node));
@@ -243,7 +245,7 @@ impl World {
             ));
         }
         if view.is_some_and(|view| view.suspended) {
-            return Err(format!("{incarnation} is present and suspended"));
+            return Err(format!("{incarnation} is live but suspended"));
         }
         if !node_state.polls.is_empty() {
             return Err(format!("polls of node {node} are never answered"));
@@ -258,7 +260,7 @@ impl World {
             }
             if is_blocked.is_some() != self.committed_machine.is_waiting(session) {
                 return Err(format!(
-                    "{session} waits here: {is_blocked:?}, not so in the log"
+                    "{session} is blocked on its node: {is_blocked:?}; the log disagrees"
                 ));
             }
             if node_state
@@ -266,7 +268,7 @@ impl World {
                 .iter()
                 .any(|client| client.connection == Some(connection) && client.input_ended)
             {
-                return Err(format!("{session} is half-closed and stays"));
+                return Err(format!("{session} is half-closed but never ends"));
             }
         }
         for row in self.committed_machine.rows() {
@@ -282,7 +284,7 @@ impl World {
                 && (session.incarnation != incarnation || !table.has_session(session.connection))
             {
                 return Err(format!(
-                    "{session} is over here, and holds or waits in the log"
+                    "{session} has ended on its node, but has a reservation or a blocked reserve in the log"
                 ));
             }
         }
@@ -293,7 +295,7 @@ impl World {
             != used
         {
             return Err(format!(
-                "node {node} uses the tube: {used}; not so in the log"
+                "node {node} uses the tube: {used}; the log disagrees"
             ));
         }
         Ok(())

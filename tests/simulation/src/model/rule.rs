@@ -18,7 +18,8 @@ pub enum Rule {
     /// Once a batch has been sent to a leader, its sequence number and bytes never change.
     Immutable,
     /// A batch that would leave a gap in the sequence numbers is rejected.
-    Holes,
+    #[value(alias = "holes")]
+    RejectGaps,
     /// A batch that has already been applied is skipped.
     Dedupe,
     /// A batch of an incarnation that is not open is rejected.
@@ -26,29 +27,37 @@ pub enum Rule {
     /// `CloseSession` is never skipped.
     ExemptClose,
     /// `CancelReserve` is never skipped.
-    ExemptEndWait,
+    #[value(alias = "exempt-end-wait")]
+    ExemptCancelReserve,
     /// `TubeRef` is never skipped.
     ExemptTubeRef,
     /// After a command of a session is skipped, its later commands in that batch are skipped too.
-    AllLater,
+    #[value(alias = "all-later")]
+    SkipLaterCommands,
     /// While a reserve may be blocked, its session submits no request in a later batch.
     HoldBack,
     /// `OpenIncarnation` is ignored unless its epoch is above the node's highest epoch.
-    HigherRun,
+    #[value(alias = "higher-run")]
+    HigherEpoch,
     /// A node's highest epoch is remembered after its incarnation ends.
-    HighestRemembered,
+    #[value(alias = "highest-remembered")]
+    RememberEpoch,
     /// A repeated `OpenIncarnation` has no effect.
     RepeatedOpen,
     /// `ResumeIncarnation` offers ready jobs to the incarnation's blocked reserves.
     ResumeOffers,
     /// The blocked reserves of a suspended incarnation get no jobs, and its new reserves block.
-    PassedOver,
+    #[value(alias = "passed-over")]
+    SkipSuspended,
     /// `CloseSession` removes the session's blocked reserve before it releases its reservations.
-    CloseWaitFirst,
+    #[value(alias = "close-wait-first")]
+    CancelReserveFirst,
     /// When a proposal fails, the streams of all incarnations with a batch in it are reset, not only the first.
-    DoubtEvery,
+    #[value(alias = "doubt-every")]
+    ResetAllStreams,
     /// When a proposal fails, the streams that contributed to it are reset.
-    Doubt,
+    #[value(alias = "doubt")]
+    ResetStreams,
     /// A new stream first resends all unapplied batches.
     ResendAll,
     /// A reserve that a half-closed session submits after its `CancelReserve` has a timeout of zero.
@@ -58,13 +67,15 @@ pub enum Rule {
     /// A poll gets `TIMED_OUT` without a log entry only after the node has applied a read index.
     PollReadIndex,
     /// `use` is answered at once only if no `TubeRef` for that tube is unapplied.
-    SureReference,
+    #[value(alias = "sure-reference")]
+    AppliedTubeRef,
     /// A node accepts clients only after it has applied its own `OpenIncarnation`.
     OpenWhenApplied,
     /// A node reports a reservation to its client only if its delivery lease covers it.
     DeliveryLease,
     /// A revoked delivery lease is not extended until a later resume has been applied.
-    LeaseWithdrawn,
+    #[value(alias = "lease-withdrawn")]
+    LeaseRevoked,
 }
 
 impl Rule {

@@ -77,7 +77,7 @@ impl fmt::Display for Violation {
         for (node, scripts) in self.setup.scripts.iter().enumerate() {
             for (client, script) in scripts.iter().enumerate() {
                 if !script.is_empty() {
-                    writeln!(f, "  client {client} of node {node} says {script:?}")?;
+                    writeln!(f, "  client {client} of node {node} sends {script:?}")?;
                 }
             }
         }

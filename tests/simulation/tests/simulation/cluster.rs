@@ -83,7 +83,7 @@ fn run_seeds(range: &str) -> u64 {
     );
     assert!(
         output.status.success(),
-        "replay: make sim SEED=<of the broken one> SECONDS=25\n{}",
+        "replay: make sim SEED=<the failed seed> SECONDS=25\n{}",
         output_text(&output)
     );
     let results = std::fs::read_to_string(&results).expect("the results");
@@ -99,7 +99,7 @@ fn a_run_without_faults_is_inconclusive() {
     let output = run_simulation(dir.path(), &["--seed", "1", "--seconds", "0"]);
     assert_eq!(output.status.code(), Some(2), "{}", output_text(&output));
     assert!(
-        output_text(&output).contains("REJECTED"),
+        output_text(&output).contains("INCONCLUSIVE"),
         "{}",
         output_text(&output)
     );

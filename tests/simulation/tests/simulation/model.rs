@@ -74,13 +74,13 @@ fn dropping_any_rule_causes_a_violation() {
 #[test]
 fn a_dropped_rule_causes_the_expected_kind_of_violation() {
     let kinds = [
-        (Rule::Dedupe, "DOUBLE"),
+        (Rule::Dedupe, "DUPLICATE"),
         (Rule::Unopened, "ENDED"),
-        (Rule::ExemptClose, "REST"),
+        (Rule::ExemptClose, "QUIESCENCE"),
         (Rule::ResumeOffers, "MACHINE"),
-        (Rule::PassedOver, "ABSENT"),
-        (Rule::PollReadIndex, "LIE"),
-        (Rule::SureReference, "TUBE"),
+        (Rule::SkipSuspended, "SUSPENDED"),
+        (Rule::PollReadIndex, "FALSE_TIMEOUT"),
+        (Rule::AppliedTubeRef, "TUBE"),
     ];
     for (rule, kind) in kinds {
         let (_, violation) = walk(1, Some(rule), 5_000, TIME_LIMIT)

@@ -36,7 +36,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                     findings.push(Finding::new(
                         &file.path,
                         number,
-                        format!("the link to '{target}' leads nowhere"),
+                        format!("the link to '{target}' is broken"),
                     ));
                 }
             }

@@ -15,7 +15,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                 findings.push(Finding::new(
                     &file.path,
                     0,
-                    format!("'{part}' says nothing: name it after what it does"),
+                    format!("'{part}' is too vague: name it after what it does"),
                 ));
             }
         }
@@ -29,7 +29,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                     findings.push(Finding::new(
                         &file.path,
                         number,
-                        format!("'{name}' says nothing: name it after what it does"),
+                        format!("'{name}' is too vague: name it after what it does"),
                     ));
                 }
             }

@@ -21,8 +21,9 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                     && let Some(scope) = scopes.iter_mut().rev().find(|scope| !scope.is_oneof)
                     && let Some(first) = scope.first_lines.insert(field, number)
                 {
-                    let text =
-                        format!("number {field} is taken in line {first} of the same message");
+                    let text = format!(
+                        "field number {field} is already used in line {first} of the same message"
+                    );
                     findings.push(Finding::new(&file.path, number, text));
                 }
             }
@@ -31,7 +32,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
             findings.push(Finding::new(
                 &file.path,
                 0,
-                "the package's name starts with trellis",
+                "the package name must start with trellis",
             ));
         }
     }

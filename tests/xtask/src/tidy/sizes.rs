@@ -20,7 +20,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                 findings.push(Finding::warning(
                     &file.path,
                     0,
-                    format!("{lines} lines: above {LINES_WARNING} it wants splitting"),
+                    format!("{lines} lines: consider splitting a file above {LINES_WARNING}"),
                 ));
             }
             _ => {}

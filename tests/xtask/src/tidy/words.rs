@@ -7,7 +7,7 @@ use super::{Finding, Tree};
 const BANNED_IN_RUST: &[(&str, &str)] = &[
     ("todo!", "unfinished"),
     ("unimplemented!", "unfinished"),
-    ("dbg!", "left over from a search"),
+    ("dbg!", "leftover debugging code"),
     (
         "#[ignore",
         "a test that does not run proves nothing; give a long one its own make target",
@@ -16,10 +16,10 @@ const BANNED_IN_RUST: &[(&str, &str)] = &[
 
 /// The patterns that are banned in files of any type, each with the reason.
 const BANNED_EVERYWHERE: &[(&str, &str)] = &[
-    ("/root/", "a path of one machine"),
-    ("/work/", "a path of one machine"),
-    ("<<<<<<< ", "left over from a merge"),
-    (">>>>>>> ", "left over from a merge"),
+    ("/root/", "a machine-specific path"),
+    ("/work/", "a machine-specific path"),
+    ("<<<<<<< ", "a leftover merge conflict marker"),
+    (">>>>>>> ", "a leftover merge conflict marker"),
 ];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
@@ -58,7 +58,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
             findings.push(Finding::new(
                 &file.path,
                 1,
-                "a crate starts with a //! comment that says what it is",
+                "a crate must start with a //! comment that describes it",
             ));
         }
     }

@@ -114,7 +114,7 @@ impl Amqp {
     }
 
     fn on_method(&mut self, mut payload: &[u8], out: &mut BytesMut) -> anyhow::Result<()> {
-        ensure!(payload.len() >= 4, "a method without a number");
+        ensure!(payload.len() >= 4, "a method frame has no ID");
         match payload.get_u32() {
             CONNECTION_START => write_method(0, CONNECTION_START_OK, out, |out| {
                 out.put_u32(0); // An empty table of client properties.
@@ -170,13 +170,13 @@ impl Amqp {
                     .complete(|kind| kind == RequestKind::Consume, Reply::Watching(1));
             }
             BASIC_ACK => {
-                ensure!(payload.len() >= 9, "a confirmation that is cut off");
+                ensure!(payload.len() >= 9, "truncated confirmation");
                 let (tag, multiple) = (payload.get_u64(), payload.get_u8() & 1 == 1);
                 self.on_confirm(tag, multiple);
             }
             BASIC_DELIVER => {
                 skip_short_string(&mut payload)?;
-                ensure!(payload.len() >= 8, "a delivery that is cut off");
+                ensure!(payload.len() >= 8, "truncated delivery");
                 self.partial = Some(PartialDelivery {
                     tag: payload.get_u64(),
                     length: None,
@@ -184,13 +184,13 @@ impl Amqp {
                 });
             }
             CONNECTION_CLOSE | CHANNEL_CLOSE => {
-                ensure!(payload.len() >= 2, "a farewell that is cut off");
+                ensure!(payload.len() >= 2, "truncated close method");
                 let code = payload.get_u16();
                 let text =
                     String::from_utf8_lossy(payload.get(1..).unwrap_or_default()).into_owned();
-                bail!("RabbitMQ says: {code} {text}");
+                bail!("RabbitMQ error: {code} {text}");
             }
-            other => bail!("RabbitMQ calls method {}.{}", other >> 16, other & 0xffff),
+            other => bail!("unexpected AMQP method {}.{}", other >> 16, other & 0xffff),
         }
         Ok(())
     }
@@ -258,20 +258,20 @@ impl Amqp {
         };
         let kind = header[0];
         let length = u32::from_be_bytes([header[3], header[4], header[5], header[6]]) as usize;
-        ensure!(
-            length <= FRAME_BYTES_MAX,
-            "RabbitMQ says something that is no frame"
-        );
+        ensure!(length <= FRAME_BYTES_MAX, "RabbitMQ sent an invalid frame");
         if self.input.len() < length + FRAME_OVERHEAD_BYTES {
             return Ok(false);
         }
         self.input.advance(7);
         let payload = self.input.split_to(length).freeze();
-        ensure!(self.input.get_u8() == FRAME_END, "a frame without its end");
+        ensure!(
+            self.input.get_u8() == FRAME_END,
+            "a frame has no end marker"
+        );
         match kind {
             METHOD_FRAME => self.on_method(&payload, out)?,
             HEADER_FRAME => {
-                let mut size_field = payload.get(4..12).context("a header that is cut off")?;
+                let mut size_field = payload.get(4..12).context("truncated header")?;
                 let length = usize::try_from(size_field.get_u64())?;
                 if let Some(partial) = &mut self.partial {
                     partial.length = Some(length);
@@ -283,7 +283,7 @@ impl Amqp {
                 }
             }
             HEARTBEAT_FRAME => {}
-            other => bail!("a frame of kind {other}"),
+            other => bail!("unexpected frame type {other}"),
         }
         if let Some(delivery) = self.partial.take_if(|pending| {
             pending
@@ -409,10 +409,8 @@ fn put_long_string(bytes: &[u8], out: &mut BytesMut) {
 }
 
 fn skip_short_string(input: &mut &[u8]) -> anyhow::Result<()> {
-    let length = usize::from(*input.first().context("a string that is cut off")?);
-    *input = input
-        .get(1 + length..)
-        .context("a string that is cut off")?;
+    let length = usize::from(*input.first().context("truncated string")?);
+    *input = input.get(1 + length..).context("truncated string")?;
     Ok(())
 }
 

@@ -98,7 +98,7 @@ impl Nats {
             return Ok(None);
         };
         let line =
-            std::str::from_utf8(&self.input[..line_length]).context("NATS says what is no text")?;
+            std::str::from_utf8(&self.input[..line_length]).context("NATS sent invalid UTF-8")?;
         let fields: Vec<String> = line.split_ascii_whitespace().map(str::to_owned).collect();
         let payload_length = match fields.first().map(String::as_str) {
             Some("MSG" | "HMSG") => {
@@ -117,10 +117,10 @@ impl Nats {
             let number: u64 = number.parse()?;
             let text = String::from_utf8_lossy(payload);
             if text.contains("\"error\"") {
-                bail!("JetStream says: {text}");
+                bail!("JetStream error: {text}");
             }
             if fields.first().is_some_and(|field| field == "HMSG") {
-                bail!("NATS says: {}", text.trim());
+                bail!("NATS error: {}", text.trim());
             }
             for (kind, reply) in [
                 (RequestKind::Create, Reply::Watching(1)),
@@ -134,7 +134,7 @@ impl Nats {
                     return Ok(());
                 }
             }
-            bail!("an answer to request {number}, which waits for none");
+            bail!("unexpected reply to request {number}");
         }
         // A pulled message has the form `MSG subject sid ack-subject length`.
         let (Some(ack_subject), 5) = (fields.get(3), fields.len()) else {
@@ -149,7 +149,7 @@ impl Nats {
             .replies
             .complete(|key| key == ReplyKey::Pull, Reply::Reserved { job, body })
         {
-            bail!("a message that was not asked for");
+            bail!("a message that was not requested");
         }
         Ok(())
     }
@@ -249,7 +249,7 @@ impl Codec for Nats {
                         .complete(|key| key == ReplyKey::Ping, Reply::Watching(1));
                 }
                 Some("INFO" | "+OK") => {}
-                _ => bail!("NATS says: {}", fields.join(" ")),
+                _ => bail!("NATS error: {}", fields.join(" ")),
             }
         }
     }
@@ -308,6 +308,6 @@ mod tests {
         nats.encode(&Request::Delete(JobId(1)), &mut out);
         nats.feed(b"HMSG _INBOX.bench0.1 1 16 16\r\nNATS/1.0 503\r\n\r\n\r\n");
         let error = nats.decode(&mut out).expect_err("no responders");
-        assert_eq!(error.to_string(), "NATS says: NATS/1.0 503");
+        assert_eq!(error.to_string(), "NATS error: NATS/1.0 503");
     }
 }

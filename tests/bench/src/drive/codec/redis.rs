@@ -62,11 +62,11 @@ impl Redis {
             return Ok(None);
         };
         let text = std::str::from_utf8(&self.input[1..line_length])
-            .context("Redis says what is no text")?
+            .context("Redis sent invalid UTF-8")?
             .to_owned();
         let value = match self.input[0] {
             b'+' => Value::SimpleString(text),
-            b'-' => bail!("Redis says: {text}"),
+            b'-' => bail!("Redis error: {text}"),
             b':' => Value::Integer(text.parse()?),
             b'$' | b'*' if text == "-1" => Value::Nil,
             b'$' => {
@@ -211,6 +211,6 @@ mod tests {
             Some(Reply::NotFound)
         );
         let error = redis.decode(&mut out).expect_err("Redis reported an error");
-        assert_eq!(error.to_string(), "Redis says: ERR no");
+        assert_eq!(error.to_string(), "Redis error: ERR no");
     }
 }

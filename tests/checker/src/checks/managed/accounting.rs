@@ -63,7 +63,7 @@ pub(super) fn check_responses(trace: &ScenarioTrace<'_>) -> Result<(), Finding> 
                 }
                 (
                     Invariant::M7,
-                    format!("nobody sent the body {:?}", delivery.body),
+                    format!("no client sent the body {:?}", delivery.body),
                 )
             }
             Event::Limited { allowed, found } if trace.strict && found > allowed => (
@@ -132,7 +132,7 @@ pub(super) fn check_audit(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
         return trace.violation(
             Invariant::M1,
             time,
-            &format!("messages are gone uncounted: {counters:?}"),
+            &format!("messages were removed without being counted: {counters:?}"),
             &gone,
         );
     }
