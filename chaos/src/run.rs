@@ -354,7 +354,7 @@ fn start_workload(
     let header = Header {
         commit: settings.commit.clone(),
         groups,
-        errands: probe_tubes,
+        probe_tubes,
         managed: Some(ManagedLoad {
             concurrency: 8,
             all_faults_known: false,
@@ -372,15 +372,18 @@ fn start_workload(
 /// Sets the result's verdict and reasons from the checker's verdict, the runner's own failures and the rate.
 fn set_verdict(result: &mut RunResult, verdict: &Verdict, failures: Failures, rate_min: f64) {
     let findings = verdict.findings.iter().map(|finding| {
-        let slice = finding.slice.join("\n    ");
-        format!("{}: {}\n    {slice}", finding.invariant, finding.words)
+        let slice = finding.excerpt.join("\n    ");
+        format!(
+            "{}: {}\n    {slice}",
+            finding.invariant, finding.description
+        )
     });
     let violations: Vec<_> = findings.chain(failures.violations).collect();
     let mut inconclusive = failures.inconclusive;
     // A run that a nemesis ended early also misses the checker's requirements. Report those only if there is no earlier
     // reason.
     if inconclusive.is_empty() {
-        inconclusive.extend(verdict.rejected.iter().cloned());
+        inconclusive.extend(verdict.unmet_requirements.iter().cloned());
         let actual_rate = result.rate();
         if actual_rate < rate_min {
             inconclusive.push(format!(
@@ -430,9 +433,9 @@ mod tests {
 
     fn checker_verdict(findings: Vec<Finding>) -> Verdict {
         Verdict {
-            rejected: Vec::new(),
+            unmet_requirements: Vec::new(),
             findings,
-            more: 0,
+            omitted_findings: 0,
             coverage: Default::default(),
         }
     }
@@ -443,8 +446,8 @@ mod tests {
         let lost_job = Finding {
             invariant: Invariant::I1,
             at: 1,
-            words: "lost".to_owned(),
-            slice: Vec::new(),
+            description: "lost".to_owned(),
+            excerpt: Vec::new(),
         };
         assert_eq!(
             run_verdict(&clean, Failures::default(), 30_000),

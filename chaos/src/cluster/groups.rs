@@ -151,7 +151,7 @@ impl Cluster {
         let probes = ProbeTubes {
             waited,
             moving: vec![moving],
-            doubted: never_empty,
+            polled: never_empty,
             kept,
         };
         Ok((groups, Some(probes)))

@@ -13,9 +13,11 @@ pub struct Finding {
     /// When the violation became visible, on the recorder's clock.
     pub at: Nanos,
     /// A description of the violation.
-    pub words: String,
+    #[serde(rename = "words")]
+    pub description: String,
     /// An excerpt of the history that shows the violation, as formatted lines. It may be empty.
-    pub slice: Vec<String>,
+    #[serde(rename = "slice")]
+    pub excerpt: Vec<String>,
 }
 
 /// How much of a history the checker examined, and by which method.
@@ -59,18 +61,20 @@ impl Coverage {
 pub struct Verdict {
     /// The requirements that the run did not meet, such as a minimum number of faults. Without findings, they make it
     /// inconclusive.
-    pub rejected: Vec<String>,
+    #[serde(rename = "rejected")]
+    pub unmet_requirements: Vec<String>,
     /// The earliest violations, in order of time.
     pub findings: Vec<Finding>,
     /// The number of further findings that were omitted.
-    pub more: u64,
+    #[serde(rename = "more")]
+    pub omitted_findings: u64,
     pub coverage: Coverage,
 }
 
 impl Verdict {
     /// Whether the run met its requirements and violated no invariant.
     pub fn passed(&self) -> bool {
-        self.rejected.is_empty() && self.findings.is_empty()
+        self.unmet_requirements.is_empty() && self.findings.is_empty()
     }
 
     /// Returns the invariant of the earliest finding.
@@ -81,7 +85,7 @@ impl Verdict {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for reason in &self.rejected {
+        for reason in &self.unmet_requirements {
             writeln!(f, "INCONCLUSIVE: {reason}")?;
         }
         for finding in &self.findings {
@@ -90,14 +94,14 @@ impl fmt::Display for Verdict {
                 "VIOLATION {}: {}\n  {}",
                 finding.invariant,
                 finding.invariant.description(),
-                finding.words
+                finding.description
             )?;
-            for line in &finding.slice {
+            for line in &finding.excerpt {
                 writeln!(f, "    {line}")?;
             }
         }
-        if self.more > 0 {
-            writeln!(f, "… and {} more", self.more)?;
+        if self.omitted_findings > 0 {
+            writeln!(f, "… and {} more", self.omitted_findings)?;
         }
         let coverage = &self.coverage;
         writeln!(
@@ -166,8 +170,8 @@ impl Finding {
         Self {
             invariant,
             at,
-            words: format!("at {}: {description}", display::format_time(run, at)),
-            slice: excerpt,
+            description: format!("at {}: {description}", display::format_time(run, at)),
+            excerpt,
         }
     }
 }

@@ -344,9 +344,9 @@ impl RunResult {
                     .verdict
                     .findings
                     .iter()
-                    .map(|item| item.words.clone());
+                    .map(|item| item.description.clone());
                 self.why
-                    .extend(findings.chain(checked.verdict.rejected).take(5));
+                    .extend(findings.chain(checked.verdict.unmet_requirements).take(5));
                 self.kept = checked.kept_history;
             }
             (true, true) => self.why.push("the checker noticed nothing".to_owned()),

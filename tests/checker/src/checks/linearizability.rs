@@ -372,8 +372,8 @@ fn explain_tube(
         let whole_tube = SearchScope::for_tube(run, partition, tube, tube.jobs.clone());
         let mut finding =
             whole_tube.explain(run, partition, steps.to_vec(), dead_end, &Rule::TUBE_RULES);
-        let tail = finding.slice.len().saturating_sub(40);
-        finding.slice.drain(..tail);
+        let tail = finding.excerpt.len().saturating_sub(40);
+        finding.excerpt.drain(..tail);
         return finding;
     }
     let mut index = 0;

@@ -59,19 +59,19 @@ fn check_run(run: &Run) -> Verdict {
         ));
     }
     findings.sort_by_key(|finding| finding.at);
-    let more = findings.len().saturating_sub(FINDINGS_MAX) as u64;
+    let omitted_findings = findings.len().saturating_sub(FINDINGS_MAX) as u64;
     findings.truncate(FINDINGS_MAX);
     Verdict {
-        rejected: inconclusive_reasons(run, &coverage),
+        unmet_requirements: inconclusive_reasons(run, &coverage),
         findings,
-        more,
+        omitted_findings,
         coverage,
     }
 }
 
 /// Returns the requirements that the run did not meet. A run in which too little happened proves nothing.
 fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
-    let requirements = run.header.demands;
+    let requirements = run.header.requirements;
     let mut reasons = Vec::new();
     let mut require = |label: &str, actual: u64, minimum: u64| {
         if actual < minimum {

@@ -129,7 +129,7 @@ fn check_total_jobs(run: &Run) -> Option<Finding> {
     for (_, event) in run.scenarios.values().flatten() {
         match event {
             Event::Sending { .. } => max += 1,
-            Event::Ballast { messages } => max += messages,
+            Event::UnplannedSends { messages } => max += messages,
             _ => {}
         }
     }

@@ -26,7 +26,8 @@ pub enum Event {
     /// The cluster acknowledged the send.
     Sent { message: usize },
     /// Messages that are not in the scenario's plan may have been sent. They count only toward `total-jobs`.
-    Ballast { messages: u64 },
+    #[serde(rename = "ballast")]
+    UnplannedSends { messages: u64 },
     /// A consumer received a message. Deliveries are numbered in the order of these events.
     Delivered(Delivery),
     /// The consumer extended its lease without specifying a duration.

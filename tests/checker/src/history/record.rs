@@ -1,4 +1,4 @@
-//! The records of a history. Their field and variant names are the JSON format.
+//! The records of a history. Their serde names are the JSON format.
 
 use serde::{Deserialize, Serialize};
 use trellis_types::{JobId, Timestamp, TubeName};
@@ -114,7 +114,8 @@ pub struct Header {
     /// The format version, which must equal [`VERSION`].
     pub version: u32,
     /// The test suite that recorded the history, such as `sim` or `chaos`.
-    pub instrument: String,
+    #[serde(rename = "instrument")]
+    pub suite: String,
     /// The seed from which the run was generated.
     pub seed: u64,
     /// The Git commit that was tested, or an empty string.
@@ -123,7 +124,8 @@ pub struct Header {
     pub profile: String,
     pub bounds: TimeBounds,
     /// The minimum activity without which the run is inconclusive.
-    pub demands: Requirements,
+    #[serde(rename = "demands")]
+    pub requirements: Requirements,
     /// Whether the nodes ran with `reads = "local"`. Reads may then be stale, so the linearizability search ignores
     /// them.
     pub local_reads: bool,
@@ -131,8 +133,8 @@ pub struct Header {
     #[serde(default)]
     pub groups: Vec<GroupLayout>,
     /// The tubes of the probe clients, if the workload has any.
-    #[serde(default)]
-    pub errands: Option<ProbeTubes>,
+    #[serde(default, rename = "errands")]
+    pub probe_tubes: Option<ProbeTubes>,
     /// The parameters of the managed workload, if the run has one.
     #[serde(default)]
     pub managed: Option<ManagedLoad>,
@@ -148,7 +150,8 @@ pub struct ProbeTubes {
     pub moving: Vec<TubeName>,
     /// The watch lists of two polling clients. Each keeps a job in the first tube of its list, so its reserves should
     /// not time out.
-    pub doubted: [Vec<TubeName>; 2],
+    #[serde(rename = "doubted")]
+    pub polled: [Vec<TubeName>; 2],
     /// Slow workers keep the jobs of these tubes reserved for a while before deleting them.
     pub kept: Vec<TubeName>,
 }
@@ -156,7 +159,7 @@ pub struct ProbeTubes {
 impl ProbeTubes {
     pub fn tubes(&self) -> impl Iterator<Item = &TubeName> {
         let single = [&self.waited, &self.moving, &self.kept];
-        single.into_iter().chain(&self.doubted).flatten()
+        single.into_iter().chain(&self.polled).flatten()
     }
 }
 
@@ -185,8 +188,8 @@ pub struct TimeBounds {
     /// Whether the timeout of a blocked reserve, in the absence of faults, proves that no job was ready. Set it to
     /// false if the machine can be so busy that a healthy node is suspended and its reserves are skipped. It does not
     /// affect reserves with a zero timeout.
-    #[serde(default)]
-    pub firm_waits: bool,
+    #[serde(default, rename = "firm_waits")]
+    pub strict_reserve_timeouts: bool,
 }
 
 /// The minimum activity of a run. A run that falls short cannot pass.
@@ -206,7 +209,8 @@ pub enum ClosedBy {
     /// The client closed the connection normally, with no request outstanding.
     Client,
     /// The client closed the connection because a reply did not arrive in time.
-    Impatience,
+    #[serde(rename = "impatience")]
+    Timeout,
     /// The server or the network closed the connection.
     Server,
 }
@@ -268,14 +272,14 @@ pub type TubeCounts = TubeStats;
 impl Header {
     /// Returns a header with time bounds that suit a test of real processes.
     pub fn for_processes(
-        instrument: &str,
+        suite: &str,
         seed: u64,
         profile: &str,
-        demands: Requirements,
+        requirements: Requirements,
     ) -> Self {
         Self {
             version: VERSION,
-            instrument: instrument.to_owned(),
+            suite: suite.to_owned(),
             seed,
             commit: String::new(),
             profile: profile.to_owned(),
@@ -285,10 +289,10 @@ impl Header {
                 early_ms: 1_000,
                 ..TimeBounds::default()
             },
-            demands,
+            requirements,
             local_reads: false,
             groups: Vec::new(),
-            errands: None,
+            probe_tubes: None,
             managed: None,
         }
     }
@@ -301,7 +305,7 @@ impl Default for TimeBounds {
             early_ms: 150,
             late_ms: 5_000,
             lease_ms: 10_000,
-            firm_waits: false,
+            strict_reserve_timeouts: false,
         }
     }
 }

@@ -149,7 +149,8 @@ impl Run {
             matches!(&op.call, Call::Reserve { tubes, .. } if self.groups.spans_groups(tubes));
         is_poll
             || spans_groups
-            || (self.header.bounds.firm_waits && self.is_fault_free(op.invoked_at, op.completed_at))
+            || (self.header.bounds.strict_reserve_timeouts
+                && self.is_fault_free(op.invoked_at, op.completed_at))
     }
 
     /// Whether a node was stopping with `SIGTERM` during this operation.

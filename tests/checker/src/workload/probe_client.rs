@@ -58,8 +58,8 @@ impl ProbeClient {
             1 => (Role::Waiter, &probe_tubes.waited),
             2 => (Role::Producer, &probe_tubes.moving),
             3 | 4 => (Role::Waiter, &probe_tubes.moving),
-            5 => (Role::Poller, &probe_tubes.doubted[0]),
-            8 => (Role::Poller, &probe_tubes.doubted[1]),
+            5 => (Role::Poller, &probe_tubes.polled[0]),
+            8 => (Role::Poller, &probe_tubes.polled[1]),
             _ => (Role::SlowWorker, &probe_tubes.kept),
         };
         Self {

@@ -247,7 +247,7 @@ fn a_run_below_its_requirements_is_inconclusive() {
     fixture.op(1, 10, 20, put("a", 1, 0, 10), inserted(1));
     let verdict = fixture.verdict();
     assert_eq!(verdict.first_violated(), None, "{verdict}");
-    assert_eq!(verdict.rejected.len(), 3, "{verdict}");
+    assert_eq!(verdict.unmet_requirements.len(), 3, "{verdict}");
     assert!(!verdict.passed());
     fixture
         .op(1, 30, 40, put("b", 1, 0, 10), inserted(2))
@@ -305,12 +305,12 @@ fn a_finding_lists_only_the_relevant_operations() {
         .op(3, 100, 110, reserve(0), reserved(1, "a"));
     let finding = &fixture.verdict().findings[0];
     assert_eq!(
-        finding.words,
+        finding.description,
         "at 0.100000s: job 1 [a] of tube t: it came back after it had been deleted"
     );
     // The excerpt omits the other job's put and the peek, which are not needed to show the violation.
     assert_eq!(
-        finding.slice,
+        finding.excerpt,
         [
             "0.000000s +10.000ms  #1 client 1 connection 1 at n1: put 1 0 10 20 [a] in t → INSERTED 1",
             "0.020000s +10.000ms  #3 client 2 connection 2 at n2: reserve-with-timeout 0 from t → RESERVED 1 20 [a]",

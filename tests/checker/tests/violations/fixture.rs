@@ -132,10 +132,10 @@ impl Fixture {
         })
     }
 
-    pub(crate) fn with_requirements(demands: Requirements) -> Self {
+    pub(crate) fn with_requirements(requirements: Requirements) -> Self {
         let header = Header {
             version: VERSION,
-            instrument: "test".to_owned(),
+            suite: "test".to_owned(),
             seed: 0,
             commit: String::new(),
             profile: String::new(),
@@ -143,12 +143,12 @@ impl Fixture {
                 early_ms: 50,
                 late_ms: 500,
                 lease_ms: 2_000,
-                firm_waits: true,
+                strict_reserve_timeouts: true,
             },
-            demands,
+            requirements,
             local_reads: false,
             groups: Vec::new(),
-            errands: None,
+            probe_tubes: None,
             managed: None,
         };
         let mut fixture = Self {

@@ -23,7 +23,7 @@ fn two_groups() -> Fixture {
     header.groups = vec![group(&["n1"], "t"), group(&["n2", "n3"], "u")];
     // Use the setting of tests with real processes, where a blocked reserve in one group may time out despite a ready
     // job.
-    header.bounds.firm_waits = false;
+    header.bounds.strict_reserve_timeouts = false;
     fixture
 }
 

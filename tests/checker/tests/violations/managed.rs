@@ -145,7 +145,7 @@ impl ManagedFixture {
 
     #[track_caller]
     fn assert_violates(&self, expected: &[Invariant]) {
-        let demands = Requirements {
+        let requirements = Requirements {
             acknowledged: 0,
             faults: 0,
             finals: 0,
@@ -155,7 +155,7 @@ impl ManagedFixture {
                 concurrency: 1,
                 all_faults_known: true,
             }),
-            ..Header::for_processes("test", 0, "mixed", demands)
+            ..Header::for_processes("test", 0, "mixed", requirements)
         };
         let event = Event::Began {
             scenario: Box::new(self.scenario.clone()),
@@ -177,7 +177,7 @@ impl ManagedFixture {
             .map(|finding| finding.invariant)
             .collect();
         assert!(
-            found == expected && verdict.rejected.is_empty(),
+            found == expected && verdict.unmet_requirements.is_empty(),
             "{verdict}"
         );
     }

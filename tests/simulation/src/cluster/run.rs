@@ -69,7 +69,8 @@ pub struct RunConfig {
 pub struct Outcome {
     pub seed: u64,
     /// The violations that the simulation found itself, in addition to the checker's findings.
-    pub wrong: Vec<String>,
+    #[serde(rename = "wrong")]
+    pub violations: Vec<String>,
     /// The checker's verdict, or `None` if the run was aborted.
     pub verdict: Option<Verdict>,
     /// The duration of the run in simulated time.
@@ -85,19 +86,21 @@ pub struct Outcome {
 impl Outcome {
     /// Returns whether the run found no violation and did enough work to be conclusive.
     pub fn passed(&self) -> bool {
-        self.wrong.is_empty() && self.verdict.as_ref().is_some_and(Verdict::passed)
+        self.violations.is_empty() && self.verdict.as_ref().is_some_and(Verdict::passed)
     }
 
     /// Returns whether the run found no violation but did too little work to pass.
     pub fn is_inconclusive(&self) -> bool {
         let has_findings = |verdict: &Verdict| !verdict.findings.is_empty();
-        self.wrong.is_empty() && !self.verdict.as_ref().is_some_and(has_findings) && !self.passed()
+        self.violations.is_empty()
+            && !self.verdict.as_ref().is_some_and(has_findings)
+            && !self.passed()
     }
 }
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for violation in &self.wrong {
+        for violation in &self.violations {
             writeln!(f, "VIOLATION {violation}")?;
         }
         match &self.verdict {
@@ -120,7 +123,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let profile = workload_profile(seed)?;
     let header = Header {
         version: VERSION,
-        instrument: "sim".to_owned(),
+        suite: "sim".to_owned(),
         seed,
         commit: config.commit.clone(),
         profile: profile.name.clone(),
@@ -133,14 +136,14 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
             late_ms: 30_000,
             ..TimeBounds::default()
         },
-        demands: Requirements {
+        requirements: Requirements {
             acknowledged: acknowledged_min(config),
             faults: (config.seconds / 10).max(1),
             finals: node_count as u64,
         },
         local_reads: false,
         groups: Vec::new(),
-        errands: None,
+        probe_tubes: None,
         // Clients of plain tubes may guess job IDs only in runs without managed load, so some seeds have none.
         managed: (seed % 11 != 10).then_some(ManagedLoad {
             concurrency: 6,
@@ -171,7 +174,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     };
     Ok(Outcome {
         seed,
-        wrong: std::mem::take(&mut world.violations),
+        violations: std::mem::take(&mut world.violations),
         verdict,
         simulated_ms: world.now,
         nodes: world.hosts.len(),

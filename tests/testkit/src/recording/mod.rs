@@ -151,7 +151,7 @@ impl Recording {
         }
         let managed = managed::Load::new(&header, apis.addresses.len(), apis.level);
         let mut profile = Profile::named(&header.profile).map_err(io::Error::other)?;
-        profile.probe_tubes.clone_from(&header.errands);
+        profile.probe_tubes.clone_from(&header.probe_tubes);
         let workload = Workload::new(header.seed, profile);
         let out = Box::new(File::create(file)?);
         let names = nodes.iter().map(|node| node.name.clone()).collect();

@@ -23,7 +23,7 @@ impl NoReplyError {
     /// Returns which side the history blames for closing the connection.
     pub(super) fn close_side(&self) -> ClosedBy {
         match self {
-            Self::TimedOut => ClosedBy::Impatience,
+            Self::TimedOut => ClosedBy::Timeout,
             Self::Closed(_) => ClosedBy::Server,
         }
     }

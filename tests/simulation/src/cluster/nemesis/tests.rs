@@ -22,19 +22,19 @@ fn three_node_world(seed: u64) -> World {
     let net = Net::new(seed);
     let header = Header {
         version: VERSION,
-        instrument: "test".to_owned(),
+        suite: "test".to_owned(),
         seed,
         commit: "test".to_owned(),
         profile: "mixed".to_owned(),
         bounds: TimeBounds::default(),
-        demands: Requirements {
+        requirements: Requirements {
             acknowledged: 0,
             faults: 0,
             finals: 0,
         },
         local_reads: false,
         groups: Vec::new(),
-        errands: None,
+        probe_tubes: None,
         managed: None,
     };
     let profile = Profile::named("mixed").expect("a profile");

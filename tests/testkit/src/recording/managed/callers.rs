@@ -38,7 +38,7 @@ async fn check_shared_idempotency_key<P: Environment>(
         let request = Request::new("POST", "tokens").json(&payload);
         tokens.push(context.expect_ok(request, &[]).await?.body);
     }
-    context.record(Event::Ballast { messages: 2 });
+    context.record(Event::UnplannedSends { messages: 2 });
     let mut ids = Vec::new();
     for caller in [0, 1, 0, 1] {
         let secret = tokens[caller]["token"].as_str().unwrap_or_default();

@@ -22,7 +22,7 @@ pub(super) async fn run<P: Environment>(
     ]});
     let request = Request::queue("POST", queue, "/messages").header("idempotency-key", "batch");
     let response = context.expect_ok(request.json(&batch), &[]).await?.body;
-    context.record(Event::Ballast { messages: 1 });
+    context.record(Event::UnplannedSends { messages: 1 });
     let accepted = [0, 1, 2].map(|index| response["messages"][index]["id"].is_string());
     match accepted == [false, false, true] {
         true => Ok(()),

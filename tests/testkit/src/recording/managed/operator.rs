@@ -226,7 +226,7 @@ impl<P: Environment> Operator<'_, P> {
                         )
                         .await?;
                 }
-                context.record(Event::Ballast {
+                context.record(Event::UnplannedSends {
                     messages: 100 * batches as u64,
                 });
                 self.delete(queue).await?;

@@ -45,7 +45,7 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
         queue: name("sqs"),
         dead_letter_queue: name("sqs-dead"),
     };
-    context.record(Event::Ballast {
+    context.record(Event::UnplannedSends {
         messages: ORDERED_MESSAGES + 1,
     });
     client.send_ordered().await?;

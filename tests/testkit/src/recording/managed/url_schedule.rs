@@ -116,7 +116,7 @@ impl<P: Environment> Schedule<'_, P> {
     async fn run(&self, change: u32) -> Result<(), String> {
         let request = Request::new("POST", &format!("{}/run", self.path))
             .header("idempotency-key", &format!("run-{change}"));
-        self.context.record(Event::Ballast { messages: 1 });
+        self.context.record(Event::UnplannedSends { messages: 1 });
         let run = self.context.expect_ok(request, &[]).await?.body;
         let id = (run["id"].as_str()).ok_or_else(|| format!("a run sent no message: {run}"))?;
         let delivery = || {
