@@ -51,9 +51,9 @@ pub(super) fn many_tubes(context: &ExperimentContext) -> anyhow::Result<Vec<Verd
     let watch_time = start.elapsed();
     let mut rounds = [Vec::new(), Vec::new()];
     for _ in 0..3 {
-        for (roam, results) in [1, count].into_iter().zip(&mut rounds) {
+        for (rotate_tubes, results) in [1, count].into_iter().zip(&mut rounds) {
             let load = Load {
-                roam,
+                rotate_tubes,
                 ..closed_loop(Mix::Put, 256, 3.0)
             };
             results.push(cluster.run_load(&load)?);

@@ -43,7 +43,7 @@ fn check_samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<F
     let label = "cluster time samples".to_owned();
     *coverage.conditions.entry(label).or_default() += samples.len() as u64;
     samples.sort_by_key(|(applied, now, _)| (*applied, *now));
-    // Allow some tolerance, because a node reads its index and its time separately while it continues to apply entries.
+    // Allow some tolerance, because the history format lets a sample read its index and its time separately.
     let tolerance_ms = run.header.bounds.late_ms;
     // Compare with the highest time so far, so that a regression in many small steps is detected too.
     let mut highest = None;

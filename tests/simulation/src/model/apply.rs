@@ -45,14 +45,14 @@ fn is_batch_rule(rule: Rule) -> bool {
     use Rule::*;
     matches!(
         rule,
-        Holes
+        RejectGaps
             | Dedupe
             | Unopened
             | ExemptClose
-            | ExemptEndWait
+            | ExemptCancelReserve
             | ExemptTubeRef
-            | AllLater
-            | CloseWaitFirst
+            | SkipLaterCommands
+            | CancelReserveFirst
     )
 }
 
@@ -60,7 +60,7 @@ fn is_leader_command_rule(rule: Rule) -> bool {
     use Rule::*;
     matches!(
         rule,
-        HigherRun | HighestRemembered | RepeatedOpen | ResumeOffers | PassedOver
+        HigherEpoch | RememberEpoch | RepeatedOpen | ResumeOffers | SkipSuspended
     )
 }
 
