@@ -211,7 +211,7 @@ impl ProgramOutput {
     /// Returns whether the checker rejected the run for doing too little work, and found no violation.
     fn is_inconclusive(&self) -> bool {
         let has_line = |prefix: &str| self.lines.iter().any(|line| line.starts_with(prefix));
-        has_line("REJECTED: ") && !has_line("BROKEN ")
+        has_line("INCONCLUSIVE: ") && !has_line("VIOLATION ")
     }
 
     /// Returns the name of the failed test or program and its message, or `None` if nothing failed.
@@ -232,12 +232,12 @@ impl ProgramOutput {
             return Some(("the whole suite".to_owned(), message));
         };
         let subcommand = args.first().copied().unwrap_or_default();
-        // The simulation starts a violation with `BROKEN` and later names the seed. The disk tests print `FALLS SHORT`.
+        // The simulation starts a violation with `VIOLATION` and later names the seed. The disk tests print `FALLS SHORT`.
         // The model checker prints its violation after the replay command.
         let violation_line = self
             .lines
             .iter()
-            .position(|line| line.starts_with("BROKEN "))
+            .position(|line| line.starts_with("VIOLATION "))
             .or_else(|| {
                 let is_shortfall = |line: &String| line.contains("FALLS SHORT: ");
                 self.lines.iter().position(is_shortfall)
@@ -254,7 +254,7 @@ impl ProgramOutput {
         let seed = self
             .lines
             .iter()
-            .find(|line| line.starts_with("seed ") && line.ends_with(": BROKEN"))
+            .find(|line| line.starts_with("seed ") && line.ends_with(": FAILED"))
             .and_then(|line| line.split(' ').nth(1))
             .map_or_else(String::new, |seed| format!(", seed {seed}"));
         let name = format!("{name} {subcommand}{seed}");

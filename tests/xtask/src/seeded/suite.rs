@@ -47,7 +47,7 @@ pub(super) enum Program {
 }
 
 const DISK_FAULT_ARGS: &[&str] = &["story", "power-cut", "sync-error", "--rounds", "2"];
-const SIMULATION_ARGS: &[&str] = &["whole", "--seeds", "1..12", "--jobs", "2"];
+const SIMULATION_ARGS: &[&str] = &["cluster", "--seeds", "1..12", "--jobs", "2"];
 const MODEL_ARGS: &[&str] = &["model", "walk", "--seed", "1", "--walks", "5000"];
 
 const MINUTES: fn(u64) -> Duration = |minutes| Duration::from_secs(60 * minutes);
