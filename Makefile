@@ -69,8 +69,8 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   chaos            Inject faults into real clusters; 20 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
                    faults; STORY=name for one scenario, STORY=groups:name to run it with two groups)
   disks            Run nodes on faulty disks; 15 minutes, needs root (DISKS="power-cut slow-follower" SEED=$(SEED) CUTS=10)
-  seeded-bugs      Verify that the tests detect deliberate bugs; 30 minutes (BUGS=name,name; INSTRUMENTS=name,name
-                   selects other test suites)
+  seeded-bugs      Verify that the tests detect deliberate bugs, the patches in tests/mutations (BUGS=name,name;
+                   SUITES=name,name runs these suites instead of each bug's test)
   fault-report     Regenerate docs/fault-report.md from the results of these tests
   fuzz             Fuzz the protocol decoders (needs cargo-fuzz and a nightly compiler)
 
@@ -280,10 +280,11 @@ sim:
 		$(if $(filter command,$(origin SEED)),--seed $(SEED),--seeds $(or $(SEEDS),1..50) --results "$$BUILD_CACHE/results/sim.jsonl") \
 		$(if $(filter command,$(origin SECONDS)),--seconds $(SECONDS)) --histories "$$BUILD_CACHE/kept/sim" $(SIM)
 
+# INSTRUMENTS is an alias of SUITES.
 seeded-bugs:
 	@$(INSTALL) faults
 	@. tests/scripts/cache.sh; SEEDED_RESULTS="$$BUILD_CACHE/results/seeded-bugs.jsonl" \
-		$(CARGO) xtask seeded-bugs $(if $(BUGS),--only $(BUGS)) $(if $(INSTRUMENTS),--with $(INSTRUMENTS))
+		$(CARGO) xtask seeded-bugs $(if $(BUGS),--only $(BUGS)) $(addprefix --with ,$(or $(SUITES),$(INSTRUMENTS)))
 
 # The slow-follower scenario needs an idle machine.
 disks:

@@ -2,8 +2,7 @@
 //! replacing a lost disk.
 
 use std::{
-    fs,
-    io::{self, BufRead},
+    fs, io,
     net::SocketAddr,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
@@ -95,17 +94,6 @@ fn accessible_to_others(path: &Path) -> Vec<PathBuf> {
         accessible.extend(accessible_to_others(&entry.path()));
     }
     accessible
-}
-
-/// Seeded bugs exist only to evaluate the test suites. A normal binary must not even contain the name of the variable
-/// that selects one, `SEEDED_BUG`.
-#[test]
-fn the_binary_contains_no_seeded_bugs() {
-    let binary = fs::File::open(trellis_binary().expect("a trellis binary")).expect("readable");
-    // Split the file at each `S`. If the name occurs anywhere, the rest of it starts one of the pieces.
-    let names_variable =
-        |piece: io::Result<Vec<u8>>| piece.expect("readable").starts_with(b"EEDED_BUG");
-    assert!(!io::BufReader::new(binary).split(b'S').any(names_variable));
 }
 
 #[test]

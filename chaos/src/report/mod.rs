@@ -9,7 +9,6 @@ mod sections;
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::Path};
 
 use anyhow::Result;
-use trellis_types::seeded::Bug;
 
 use crate::result::{RunResult, RunVerdict};
 use faults::FAULTS;
@@ -350,10 +349,13 @@ fn write_seeded_bugs(out: &mut String, seeded: &[SeededBugResult]) -> Result<()>
     write!(
         out,
         "\n## Seeded bugs\n\n\
-         Known classes of bugs are compiled in one at a time. Of the {} defined bugs, {} were run and {found} were found.\n\n\
+         Known classes of bugs are applied one at a time. Of the {} defined bugs, {} were run and {found} were found.\n\n\
          | bug | what it does | found by | after, s |\n\
          | --- | --- | --- | --- |\n",
-        Bug::ALL.len(),
+        seeded
+            .iter()
+            .map(|result| result.bugs_defined)
+            .fold(seeded.len(), usize::max),
         seeded.len()
     )?;
     for bug in seeded {

@@ -60,6 +60,9 @@ pub(super) struct SeededBugResult {
     pub(super) by: Vec<Detection>,
     #[serde(default)]
     pub(super) tried: Vec<String>,
+    /// The number of seeded bugs that existed at the time of the run, or 0 in older results.
+    #[serde(default)]
+    pub(super) bugs_defined: usize,
 }
 
 /// A test that found a seeded bug, and how long it took.

@@ -4,7 +4,6 @@
 //! value is valid.
 
 pub mod limits;
-pub mod seeded;
 
 mod allow_list;
 mod id;

@@ -55,9 +55,6 @@ struct ClusterArgs {
     /// Continue after a seed has failed
     #[arg(long)]
     all: bool,
-    /// Enable a seeded bug. Requires a build with `--features trellis-types/seeded-bugs`
-    #[arg(long)]
-    bug: Option<String>,
 }
 
 #[derive(Subcommand)]
@@ -167,7 +164,6 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
             commit,
             keep_going: args.all,
             results: args.results,
-            bug: args.bug,
         };
         return match run_series(&series) {
             true => ExitCode::SUCCESS,
@@ -176,7 +172,7 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
     }
     let seed = args.seed.unwrap_or(1);
     if std::env::var_os("TRELLIS_SIM_SEED").is_none() {
-        return rerun_deterministically(seed, args.bug.as_deref());
+        return rerun_deterministically(seed);
     }
     simulate_seed(&args, seed, commit)
 }
@@ -193,14 +189,11 @@ fn git_head() -> String {
 
 /// Runs the same command in a child process with `TRELLIS_SIM_SEED` set, so that the seed determines all randomness
 /// from the start of the process.
-fn rerun_deterministically(seed: u64, bug: Option<&str>) -> ExitCode {
+fn rerun_deterministically(seed: u64) -> ExitCode {
     let result = std::env::current_exe().and_then(|program| {
         let mut command = std::process::Command::new(program);
         command.args(std::env::args_os().skip(1));
         command.env("TRELLIS_SIM_SEED", seed.to_string());
-        if let Some(bug) = bug {
-            command.env("SEEDED_BUG", bug);
-        }
         command.status()
     });
     match result {

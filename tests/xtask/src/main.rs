@@ -17,8 +17,8 @@ const USAGE: &str = "usage: cargo xtask <command>
   tidy            the conventions: layers, names, banned words, sizes, documents, citations
   test [--tier=TIER]… [NAME]… [NEXTEST OPTION]…
                   the tests of these tiers (tests/tiers.toml; by default all) whose names contain one of the NAMEs
-  seeded-bugs [--only BUG,…] [--with INSTRUMENT,…] [--every] [--no-control]
-                  plants one classic bug after the other and sees that a suite finds it";
+  seeded-bugs [--only BUG,…] [--with SUITE,…] [--every] [--no-control]
+                  applies each patch in tests/mutations to a copy of the sources, and checks that its test fails";
 
 fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);

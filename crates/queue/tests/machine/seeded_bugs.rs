@@ -1,4 +1,4 @@
-//! Tests for well-known bugs of other systems. `cargo xtask seeded-bugs` enables each bug and checks that its test
+//! Tests for well-known bugs of other systems. `cargo xtask seeded-bugs` applies each bug and checks that its test
 //! fails.
 
 use trellis_queue::{BatchStatus, Machine};

@@ -40,8 +40,6 @@ pub struct SeedSeries {
     pub commit: String,
     /// A file to which one JSON line is appended per outcome, for `make fault-report`.
     pub results: Option<PathBuf>,
-    /// The name of a seeded bug to enable.
-    pub bug: Option<String>,
     /// Whether to start further seeds after one has not passed.
     pub keep_going: bool,
 }
@@ -172,7 +170,6 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
         .arg(&series.history_dir)
         .arg("--outcome")
         .arg(&outcome_file)
-        .envs(series.bug.iter().map(|bug| ("SEEDED_BUG", bug)))
         .env("TRELLIS_SIM_SEED", seed.to_string())
         .stdout(Stdio::piped())
         .stderr(Stdio::inherit())

@@ -1,150 +1,156 @@
-//! `cargo xtask seeded-bugs`: tests the test suites, by enabling one known bug at a time and checking that a suite
-//! fails.
+//! `cargo xtask seeded-bugs`: tests the tests, by applying one known bug at a time and checking that a test fails.
 //!
-//! The suites are built once with all bugs of `trellis_types::seeded` compiled in, and the variable `SEEDED_BUG`
-//! selects one for a run. Each bug has a *targeted test* that was written to expose it. That test first runs without
-//! the bug, as a control, and then with it. If it misses the bug, or with `--every`, whole suites run too. A bug that
-//! no suite finds shows a gap in the tests.
+//! Each bug is a patch in `tests/mutations` that names the test written to expose it. The bug is *caught* if that test
+//! passes without the patch, and fails or hangs with it. A patch that does not apply or compile is an error. Patches
+//! are applied to a scratch copy of the sources, never to the checkout.
 
-mod build;
-mod plan;
+pub(crate) mod patch;
 mod report;
 mod runner;
+mod scratch;
 mod suite;
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
-use anyhow::{Context, bail};
-use trellis_types::seeded::Bug;
+use anyhow::{Context, bail, ensure};
 
-use build::Artifacts;
-use report::{Detection, Report};
-use runner::{Outcome, run_suite};
+use crate::tidy::Tree;
+use patch::Patch;
+use report::Report;
+use runner::{Check, Verdict};
+use scratch::Scratch;
 use suite::Suite;
 
 /// The command-line options.
 #[derive(Default)]
 struct Options {
-    /// `--only`: the bugs to enable. Empty means all.
-    bugs: Vec<Bug>,
-    /// `--with`: the suites to run instead of each bug's targeted test and default suites.
-    suites: Vec<Suite>,
-    /// `--every`: continue with the more expensive suites after one has found the bug.
+    /// `--only`: the names of the bugs to apply. Empty means all.
+    bugs: Vec<String>,
+    /// `--with`: the suites to run instead of each bug's test.
+    suites: Vec<&'static Suite>,
+    /// `--every`: continue after the first failure, and also run the suites that each patch lists.
     run_all_suites: bool,
-    /// `--no-control`: skip the runs without a bug.
-    skip_control: bool,
+    /// `--no-control`: do not run whole suites without a bug first. Single tests always are.
+    skip_suite_controls: bool,
 }
 
-/// Returns whether every selected bug was found. Returns an error if a control run does not pass.
+impl Options {
+    fn parse(args: &[String]) -> anyhow::Result<Self> {
+        let mut options = Self::default();
+        let mut args = args.iter();
+        while let Some(arg) = args.next() {
+            match arg.as_str() {
+                "--every" => options.run_all_suites = true,
+                "--no-control" => options.skip_suite_controls = true,
+                "--only" => {
+                    let names = args.next().context("--only needs a list of bugs")?;
+                    options.bugs.extend(names.split(',').map(str::to_owned));
+                }
+                "--with" => {
+                    let names = args.next().context("--with needs a list of suites")?;
+                    options.suites.extend(Suite::parse_list(names)?);
+                }
+                other => bail!(
+                    "unknown option {other}; expected --only, --with, --every or --no-control"
+                ),
+            }
+        }
+        Ok(options)
+    }
+
+    /// Returns what to run against a bug, in order.
+    fn checks<'a>(&self, patch: &'a Patch) -> Vec<Check<'a>> {
+        if !self.suites.is_empty() {
+            return self.suites.iter().copied().map(Check::Suite).collect();
+        }
+        let mut checks = vec![Check::Test {
+            package: &patch.package,
+            name: &patch.test,
+        }];
+        if self.run_all_suites {
+            checks.extend(patch.suites.iter().copied().map(Check::Suite));
+        }
+        checks
+    }
+}
+
+/// Returns whether every selected bug was caught.
 pub(crate) fn run(root: &Path, args: &[String]) -> anyhow::Result<bool> {
-    let options = parse_options(args)?;
-    let bugs = match options.bugs.is_empty() {
-        true => Bug::ALL,
-        false => &options.bugs,
-    };
-    let suites_for = |bug: Bug| match options.suites.is_empty() {
-        true => plan::suites(bug),
-        false => &options.suites,
-    };
-    let mut artifacts = Artifacts::new(root)?;
-    let mut report = Report::open(root, &artifacts)?;
-    // A bug's targeted test runs first, unless `--with` names the suites.
-    let targeted_test_for = |bug: Bug| options.suites.is_empty().then(|| plan::targeted_test(bug));
-    let mut passed = true;
-    if !options.skip_control {
-        for bug in bugs {
-            if let Some((suite, name)) = targeted_test_for(*bug) {
-                let outcome = run_suite(&mut artifacts, suite, None, Some(name))?;
-                passed &= report.print_control(name, &outcome);
-            }
-        }
-        let mut control_suites: Vec<Suite> =
-            match options.run_all_suites || !options.suites.is_empty() {
-                true => bugs
-                    .iter()
-                    .flat_map(|bug| suites_for(*bug))
-                    .copied()
-                    .collect(),
-                false => Vec::new(),
-            };
-        control_suites.sort();
-        control_suites.dedup();
-        for suite in control_suites {
-            let outcome = run_suite(&mut artifacts, suite, None, None)?;
-            passed &= report.print_control(suite.name(), &outcome);
-        }
-        if !passed {
-            bail!("something fails without a bug: nothing that is found now would prove anything");
-        }
+    let options = Options::parse(args)?;
+    let tree = Tree::read(root)?;
+    let mut patches = read_patches(&tree)?;
+    let bugs_defined = patches.len();
+    for name in &options.bugs {
+        let exists = patches.iter().any(|patch| patch.name == *name);
+        ensure!(exists, "there is no {}/{name}.patch", patch::DIRECTORY);
     }
-    for bug in bugs {
-        let mut detections = Vec::new();
-        let mut tried = Vec::new();
-        let targeted_test = targeted_test_for(*bug).map(|(suite, name)| (suite, Some(name)));
-        let whole_suites = suites_for(*bug).iter().map(|suite| (*suite, None));
-        for (suite, test_name) in targeted_test.into_iter().chain(whole_suites) {
-            let outcome = run_suite(&mut artifacts, suite, Some(*bug), test_name)?;
-            let is_detected = matches!(outcome, Outcome::Failed { .. });
-            report.print_attempt(*bug, suite, &outcome);
-            tried.push(suite);
-            if let Outcome::Failed {
-                test,
-                message,
-                elapsed,
-            } = outcome
-            {
-                detections.push(Detection {
-                    suite,
-                    test,
-                    message,
-                    elapsed,
-                });
-            }
-            if is_detected && !options.run_all_suites {
-                break;
-            }
-        }
-        passed &= !detections.is_empty();
-        report.add(*bug, detections, tried)?;
+    patches.retain(|patch| options.bugs.is_empty() || options.bugs.contains(&patch.name));
+    // If consecutive patches change the same crate, one build covers both the revert and the next patch.
+    patches.sort_by(|a, b| a.first_file.cmp(&b.first_file));
+
+    let scratch = Scratch::open(root, &tree)?;
+    let mut report = Report::open(root, &scratch.dir, bugs_defined)?;
+    run_controls(&scratch, &options, &patches)?;
+    for patch in &patches {
+        patch.git_apply(&scratch.source, &[])?;
+        let result = run_checks(&scratch, &options, patch, &mut report);
+        patch.git_apply(&scratch.source, &["--reverse"])?;
+        result.with_context(|| format!("with the bug {}", patch.name))?;
     }
-    report.print_table()?;
-    Ok(passed)
+    Ok(report.finish())
 }
 
-fn parse_options(args: &[String]) -> anyhow::Result<Options> {
-    let mut options = Options::default();
-    let mut args = args.iter();
-    while let Some(arg) = args.next() {
-        match arg.as_str() {
-            "--every" => options.run_all_suites = true,
-            "--no-control" => options.skip_control = true,
-            "--only" => {
-                for name in args.next().context("--only BUG,BUG")?.split(',') {
-                    let bug = Bug::named(name).with_context(|| {
-                        let all: Vec<_> = Bug::ALL.iter().map(|bug| bug.name()).collect();
-                        format!("there is no bug {name}; there are {}", all.join(", "))
-                    })?;
-                    options.bugs.push(bug);
-                }
-            }
-            "--with" => {
-                for name in args
-                    .next()
-                    .context("--with INSTRUMENT,INSTRUMENT")?
-                    .split(',')
-                {
-                    let suite = Suite::from_name(name).with_context(|| {
-                        let all: Vec<_> = Suite::ALL.iter().map(|known| known.name()).collect();
-                        format!(
-                            "there is no instrument {name}; there are {}",
-                            all.join(", ")
-                        )
-                    })?;
-                    options.suites.push(suite);
-                }
-            }
-            other => bail!("unknown: {other}; there are --only, --with, --every and --no-control"),
+fn read_patches(tree: &Tree) -> anyhow::Result<Vec<Patch>> {
+    let mut patches = Vec::new();
+    for file in &tree.files {
+        if let Some(name) = patch::bug_name(&file.path) {
+            patches.push(Patch::parse(name, &file.text).with_context(|| file.path.clone())?);
         }
     }
-    Ok(options)
+    ensure!(!patches.is_empty(), "{} is empty", patch::DIRECTORY);
+    Ok(patches)
+}
+
+/// Runs each check without a bug. If it does not pass, its failure with a bug would prove nothing.
+fn run_controls(scratch: &Scratch, options: &Options, patches: &[Patch]) -> anyhow::Result<()> {
+    let mut done = BTreeSet::new();
+    for check in patches.iter().flat_map(|patch| options.checks(patch)) {
+        let is_skipped = options.skip_suite_controls && matches!(check, Check::Suite(_));
+        if is_skipped || !done.insert(check.to_string()) {
+            continue;
+        }
+        let outcome = check.run(scratch, "control")?;
+        println!("no bug: {check} {outcome}");
+        ensure!(
+            outcome.verdict == Verdict::Passed,
+            "{check} does not pass without a bug; see {}",
+            outcome.log.display()
+        );
+    }
+    Ok(())
+}
+
+/// Runs the checks for a patch that has been applied, and records the result.
+fn run_checks(
+    scratch: &Scratch,
+    options: &Options,
+    patch: &Patch,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let mut outcomes = Vec::new();
+    for check in options.checks(patch) {
+        let outcome = check.run(scratch, &patch.name)?;
+        println!("{}: {check} {outcome}", patch.name);
+        let has_failed = outcome.failure().is_some();
+        outcomes.push((check, outcome));
+        if has_failed && !options.run_all_suites {
+            break;
+        }
+    }
+    // A suite cannot make up for the bug's own test.
+    let is_caught = match outcomes.first() {
+        Some((Check::Test { .. }, outcome)) => outcome.failure().is_some(),
+        _ => outcomes.iter().any(|(_, run)| run.failure().is_some()),
+    };
+    report.add(patch, is_caught, &outcomes)
 }

@@ -1,346 +1,347 @@
-//! Runs a suite with or without a seeded bug, and extracts the failure from its output.
+//! Builds and runs a test or a suite in the scratch copy, and extracts the failure from its output.
 
 use std::{
-    io::{BufRead, BufReader, Read},
-    path::Path,
-    process::{Child, Command, Stdio},
-    sync::mpsc,
-    thread,
+    fmt,
+    fs::{self, File},
+    path::PathBuf,
+    process::Command,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, bail};
-use trellis_types::seeded::Bug;
+use anyhow::{Context, bail, ensure};
 
 use super::{
-    build::Artifacts,
-    suite::{Program, Step, Suite},
+    scratch::Scratch,
+    suite::{Suite, Target},
 };
 
-/// The result of running a suite.
-pub(super) enum Outcome {
-    /// The suite finished without a failure.
-    Passed { elapsed: Duration },
-    /// The suite reported a failure.
-    Failed {
-        /// The name of the test or program that failed.
-        test: String,
-        /// The start of the failure message.
-        message: String,
-        /// The time since the suite started.
-        elapsed: Duration,
+const CARGO_SCRIPT: &str = "tests/scripts/cargo.sh";
+
+/// A single test that runs for this long is considered hung. The format is that of `timeout(1)`.
+const TEST_TIMEOUT: &str = "3m";
+const SUITE_TIMEOUT: &str = "15m";
+
+/// The exit code of nextest if a test has failed. Its other errors have different codes.
+const EXIT_TEST_FAILED: i32 = 100;
+/// The exit codes of `timeout(1)` if it had to send SIGTERM, or SIGKILL as well.
+const EXIT_TIMED_OUT: [i32; 2] = [124, 137];
+
+/// Something that may catch a bug.
+#[derive(Clone, Copy)]
+pub(super) enum Check<'a> {
+    /// The test function `name`, in any module and test binary of `package`.
+    Test {
+        package: &'a str,
+        name: &'a str,
     },
-    /// The suite timed out, which can happen on a busy machine, or did too little work for the checker.
-    Inconclusive { elapsed: Duration },
+    Suite(&'static Suite),
 }
 
-/// Runs a suite, with `bug` enabled if one is given. If `test_name` is given, it is passed on as a filter, and it is an
-/// error if no test has that name.
-pub(super) fn run_suite(
-    artifacts: &mut Artifacts,
-    suite: Suite,
-    bug: Option<Bug>,
-    test_name: Option<&str>,
-) -> anyhow::Result<Outcome> {
-    let steps = suite.steps();
-    // Build everything first, so that the reported time excludes compilation.
-    let mut programs = Vec::new();
-    for step in &steps {
-        programs.extend(
-            artifacts
-                .programs(step)?
-                .into_iter()
-                .map(|program| (step, program)),
-        );
+pub(super) struct Outcome {
+    pub(super) verdict: Verdict,
+    /// The duration of the run, without the build.
+    pub(super) elapsed: Duration,
+    /// The file with the run's output.
+    pub(super) log: PathBuf,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Passed,
+    Failed(Failure),
+    /// A whole suite timed out, which can happen on a busy machine, or did too little work for the checker.
+    Inconclusive,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Failure {
+    /// The name of the test or program that failed.
+    pub(super) test: String,
+    /// The start of the failure message.
+    pub(super) message: String,
+}
+
+impl Check<'_> {
+    /// Returns the name under which results are listed: that of the suite, or of the test's package.
+    pub(super) fn label(&self) -> &str {
+        match self {
+            Self::Test { package, .. } => package,
+            Self::Suite(suite) => suite.name,
+        }
     }
-    if suite.needs_server_binary() {
-        artifacts.binary("trellis", "trellis")?;
-    }
-    let start = Instant::now();
-    let mut test_exists = test_name.is_none();
-    for (step, program) in programs {
-        let mut command = step_command(artifacts, step, &program);
-        match step.program {
-            Program::Module(_, prefix) => {
-                command.arg(format!("{prefix}{}", test_name.unwrap_or_default()))
-            }
-            _ => command.args(test_name),
-        };
-        match bug {
-            Some(bug) => command.env("SEEDED_BUG", bug.name()),
-            None => command.env_remove("SEEDED_BUG"),
-        };
-        let output = ProgramOutput::capture(command, step.timeout, suite.can_stop_early())?;
+
+    /// Builds and runs the check. It is an error if the build fails or no test matches.
+    pub(super) fn run(&self, scratch: &Scratch, log_prefix: &str) -> anyhow::Result<Outcome> {
+        let mut command = self.build(scratch)?;
+        let log = scratch
+            .dir
+            .join(format!("logs/{log_prefix}.{}.log", self.label()));
+        let file = File::create(&log)?;
+        command.stdout(file.try_clone()?).stderr(file);
+        let start = Instant::now();
+        let status = command.status().context("cannot start timeout(1)")?;
         let elapsed = start.elapsed();
-        test_exists |= test_name.is_some_and(|name| output.ran_test(name));
-        if output.is_inconclusive() {
-            return Ok(Outcome::Inconclusive { elapsed });
-        }
-        if let Some((test, message)) = output.failure(step) {
-            return Ok(Outcome::Failed {
-                test,
-                message,
-                elapsed,
-            });
-        }
-        if output.timed_out {
-            return Ok(Outcome::Inconclusive { elapsed });
-        }
-    }
-    if !test_exists {
-        bail!(
-            "{} has no test {test_name:?} any more: tests/xtask/src/seeded/plan.rs names it",
-            suite.name()
-        );
-    }
-    Ok(Outcome::Passed {
-        elapsed: start.elapsed(),
-    })
-}
-
-fn step_command(artifacts: &Artifacts, step: &Step, program: &Path) -> Command {
-    let mut command = Command::new(program);
-    command
-        .current_dir(match step.program {
-            // Run a program in this command's directory, so that its files do not end up in the checkout.
-            Program::Binary(..) => artifacts.dir.clone(),
-            _ => artifacts.package_dir(step.package),
+        let output = fs::read(&log)?;
+        let verdict = self
+            .verdict(status.code(), &String::from_utf8_lossy(&output))
+            .with_context(|| format!("cannot run {self}; see {}", log.display()))?;
+        Ok(Outcome {
+            verdict,
+            elapsed,
+            log,
         })
-        .env("TRELLIS_BIN", artifacts.dir.join("bin/trellis"))
-        .env("RUST_BACKTRACE", "0")
-        // A failure that a seeded bug causes must not be saved as a regression case.
-        .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    match &step.program {
-        // `--nocapture` makes panic messages appear at once, instead of at the end of the run.
-        Program::UnitTests | Program::Tests(_) | Program::Module(..) => {
-            command.args(["--nocapture", "--test-threads", "2"]);
-        }
-        Program::Binary(_, args) => {
-            command.args(*args);
-        }
     }
-    command
-}
 
-/// The output and result of one program.
-struct ProgramOutput {
-    /// The lines of standard output and standard error, in approximately the order of arrival.
-    lines: Vec<String>,
-    failed: bool,
-    timed_out: bool,
-}
-
-impl ProgramOutput {
-    fn capture(
-        mut command: Command,
-        timeout: Duration,
-        stop_at_first_failure: bool,
-    ) -> anyhow::Result<Self> {
-        let deadline = Instant::now() + timeout;
-        let mut child = command
-            .spawn()
-            .with_context(|| format!("{}", command.get_program().display()))?;
-        let (sender, receiver) = mpsc::channel();
-        let outputs = [
-            child
-                .stdout
-                .take()
-                .map(|pipe| Box::new(pipe) as Box<dyn Read + Send>),
-            child
-                .stderr
-                .take()
-                .map(|pipe| Box::new(pipe) as Box<dyn Read + Send>),
-        ];
-        for output in outputs.into_iter().flatten() {
-            let sender = sender.clone();
-            thread::spawn(move || {
-                for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
-                    // Sending fails only if the receiver has stopped early and needs no more output.
-                    let _ = sender.send(String::from_utf8_lossy(&line).into_owned());
+    /// Builds what the check needs, and returns the command that runs it with a timeout.
+    fn build(&self, scratch: &Scratch) -> anyhow::Result<Command> {
+        let mut command = scratch.command("timeout");
+        // Without `--foreground`, the command would not receive Ctrl-C.
+        command.args(["--foreground", "--kill-after=30s"]);
+        match *self {
+            Self::Test { package, name } => {
+                let filter = format!("test(/(^|::){name}$/)");
+                command
+                    .arg(TEST_TIMEOUT)
+                    .args(build_tests(scratch, &[package], &filter)?);
+            }
+            Self::Suite(suite) => {
+                command.arg(SUITE_TIMEOUT);
+                if suite.needs_server {
+                    build_program(scratch, "trellis")?;
                 }
-            });
-        }
-        drop(sender);
-        let mut captured = Self {
-            lines: Vec::new(),
-            failed: false,
-            timed_out: false,
-        };
-        loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            match receiver.recv_timeout(remaining) {
-                Ok(line) => {
-                    let is_failure = failed_test(&line).is_some();
-                    captured.lines.push(line);
-                    if is_failure && stop_at_first_failure {
-                        // The panic message may still be on its way through the other pipe.
-                        while let Ok(line) = receiver.recv_timeout(Duration::from_millis(300)) {
-                            captured.lines.push(line);
-                        }
-                        kill_and_wait(&mut child)?;
-                        return Ok(captured);
+                match suite.target {
+                    Target::Tests { packages, filter } => {
+                        command.args(build_tests(scratch, packages, filter)?)
                     }
-                }
-                Err(mpsc::RecvTimeoutError::Timeout) => {
-                    captured.timed_out = true;
-                    kill_and_wait(&mut child)?;
-                    return Ok(captured);
-                }
-                Err(mpsc::RecvTimeoutError::Disconnected) => break,
+                    Target::Program { name, args } => {
+                        command.arg(build_program(scratch, name)?).args(args)
+                    }
+                };
             }
         }
-        captured.failed = !child.wait()?.success();
-        Ok(captured)
+        Ok(command)
     }
 
-    /// Returns whether the output shows that a test with this name was started.
-    fn ran_test(&self, name: &str) -> bool {
-        self.lines
-            .iter()
-            .filter_map(|line| line.strip_prefix("test "))
-            .any(|line| {
-                line.split(' ')
-                    .next()
-                    .is_some_and(|test| has_name(test, name))
-            })
-    }
-
-    /// Returns whether the checker rejected the run for doing too little work, and found no violation.
-    fn is_inconclusive(&self) -> bool {
-        let has_line = |prefix: &str| self.lines.iter().any(|line| line.starts_with(prefix));
-        has_line("INCONCLUSIVE: ") && !has_line("VIOLATION ")
-    }
-
-    /// Returns the name of the failed test or program and its message, or `None` if nothing failed.
-    fn failure(&self, step: &Step) -> Option<(String, String)> {
-        if let Some(test) = self.lines.iter().find_map(|line| failed_test(line)) {
-            return Some((test.to_owned(), self.panic_message(test)));
+    /// Interprets a run's exit code, which is `None` after a signal, and its output.
+    fn verdict(&self, code: Option<i32>, output: &str) -> anyhow::Result<Verdict> {
+        if code == Some(0) {
+            return Ok(Verdict::Passed);
         }
-        if !self.failed {
-            return None;
-        }
-        let Program::Binary(name, args) = &step.program else {
-            let panic = self
-                .lines
-                .iter()
-                .position(|line| line.contains("panicked at"));
-            let message =
-                panic.map_or_else(|| self.last_line(), |index| self.message_from(index + 1));
-            return Some(("the whole suite".to_owned(), message));
-        };
-        let subcommand = args.first().copied().unwrap_or_default();
-        // The simulation starts a violation with `VIOLATION` and later names the seed. The disk tests print `FALLS SHORT`.
-        // The model checker prints its violation after the replay command.
-        let violation_line = self
-            .lines
-            .iter()
-            .position(|line| line.starts_with("VIOLATION "))
-            .or_else(|| {
-                let is_shortfall = |line: &String| line.contains("FALLS SHORT: ");
-                self.lines.iter().position(is_shortfall)
-            });
-        let after_replay_line = self
-            .lines
-            .iter()
-            .rposition(|line| line.starts_with("replay: "))
-            .map(|index| index + 1);
-        let message = match violation_line.or(after_replay_line) {
-            Some(index) => self.message_from(index),
-            None => self.last_line(),
-        };
-        let seed = self
-            .lines
-            .iter()
-            .find(|line| line.starts_with("seed ") && line.ends_with(": FAILED"))
-            .and_then(|line| line.split(' ').nth(1))
-            .map_or_else(String::new, |seed| format!(", seed {seed}"));
-        let name = format!("{name} {subcommand}{seed}");
-        Some((name, message))
-    }
-
-    /// Returns the panic message of a failed test.
-    fn panic_message(&self, test: &str) -> String {
-        let prefix = format!("thread '{test}'");
-        let panic_line = self
-            .lines
-            .iter()
-            .rposition(|line| line.starts_with(&prefix) && line.contains("panicked at"));
-        match panic_line {
-            Some(index) => self.message_from(index + 1),
-            None => "it said nothing".to_owned(),
-        }
-    }
-
-    fn last_line(&self) -> String {
-        let last = self.lines.iter().rfind(|line| !line.trim().is_empty());
-        last.map_or("it ended badly", |line| line.trim()).to_owned()
-    }
-
-    /// Returns the message that begins at line `start`, shortened to four lines and 400 characters.
-    fn message_from(&self, start: usize) -> String {
-        let lines: Vec<&str> = self
-            .lines
-            .iter()
-            .skip(start)
-            .map(|line| line.trim())
-            .take_while(|line| {
-                !["note: ", "thread '", "minimal failing input"]
-                    .iter()
-                    .any(|end| line.starts_with(end))
-            })
-            .filter(|line| !line.is_empty() && !line.starts_with("test "))
-            .take(4)
-            .collect();
-        lines.join("; ").chars().take(400).collect()
+        let timed_out = code.is_some_and(|code| EXIT_TIMED_OUT.contains(&code));
+        let lines: Vec<&str> = output.lines().map(str::trim).collect();
+        let has_line = |prefix: &str| lines.iter().any(|line| line.starts_with(prefix));
+        // The checker found no violation, but rejected the run for doing too little work.
+        let is_rejected = has_line("INCONCLUSIVE: ") && !has_line("VIOLATION ");
+        Ok(match *self {
+            Self::Test { name, .. } if timed_out => Verdict::Failed(Failure {
+                test: name.to_owned(),
+                message: format!("still running after {TEST_TIMEOUT}"),
+            }),
+            Self::Suite(_) if timed_out || is_rejected => Verdict::Inconclusive,
+            Self::Suite(Suite {
+                target: Target::Program { name, args },
+                ..
+            }) => Verdict::Failed(program_failure(name, args, &lines)),
+            _ if code == Some(EXIT_TEST_FAILED) => Verdict::Failed(test_failure(&lines)),
+            _ => bail!("nextest ended without a result: {}", last_line(&lines)),
+        })
     }
 }
 
-/// Returns whether the last segment of a test's path is `name`.
-fn has_name(test: &str, name: &str) -> bool {
-    test.rsplit("::").next() == Some(name)
+impl fmt::Display for Check<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Test { package, name } => write!(f, "{package} {name}"),
+            Self::Suite(suite) => write!(f, "the suite {}", suite.name),
+        }
+    }
 }
 
-/// Parses a line of the form `test NAME ... FAILED` and returns the name.
-fn failed_test(line: &str) -> Option<&str> {
-    line.strip_prefix("test ")?.strip_suffix(" ... FAILED")
+impl Outcome {
+    pub(super) fn failure(&self) -> Option<&Failure> {
+        match &self.verdict {
+            Verdict::Failed(failure) => Some(failure),
+            Verdict::Passed | Verdict::Inconclusive => None,
+        }
+    }
 }
 
-fn kill_and_wait(child: &mut Child) -> anyhow::Result<()> {
-    // The child may already have exited.
-    let _ = child.kill();
-    child.wait()?;
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = self.elapsed.as_secs_f64();
+        match &self.verdict {
+            Verdict::Passed => write!(f, "passes in {seconds:.1} s"),
+            Verdict::Failed(Failure { test, message }) => {
+                write!(f, "fails after {seconds:.1} s: {test}: {message}")
+            }
+            Verdict::Inconclusive => write!(f, "is inconclusive after {seconds:.1} s"),
+        }
+    }
+}
+
+/// Builds the tests of `packages`, and returns the command line that runs those that match `filter`.
+fn build_tests<'a>(
+    scratch: &Scratch,
+    packages: &[&'a str],
+    filter: &'a str,
+) -> anyhow::Result<Vec<&'a str>> {
+    let mut args = vec!["nextest", "run", "--cargo-quiet"];
+    args.extend(packages.iter().flat_map(|&package| ["--package", package]));
+    cargo(scratch, &[args.as_slice(), &["--no-run"]].concat())?;
+    args.extend([
+        "--filterset",
+        filter,
+        "--no-tests=fail",
+        "--fail-fast",
+        "--color=never",
+    ]);
+    Ok([&["sh", CARGO_SCRIPT], args.as_slice()].concat())
+}
+
+/// Builds the program that has the name of its package, and returns its path.
+fn build_program(scratch: &Scratch, name: &str) -> anyhow::Result<PathBuf> {
+    cargo(
+        scratch,
+        &["build", "--quiet", "--package", name, "--bin", name],
+    )?;
+    Ok(scratch.program(name))
+}
+
+/// Runs a build. Its output is shown only if it fails, because many patches cause warnings about unused code.
+fn cargo(scratch: &Scratch, args: &[&str]) -> anyhow::Result<()> {
+    let output = scratch
+        .command("sh")
+        .arg(CARGO_SCRIPT)
+        .args(args)
+        .output()?;
+    ensure!(
+        output.status.success(),
+        "the build failed:\n{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(())
+}
+
+/// Finds the first failed test and its panic message in the output of nextest.
+fn test_failure(lines: &[&str]) -> Failure {
+    // A status line looks like `FAIL [ 0.1s] (1/2) BINARY TEST`. After a crash, it starts with the signal's name.
+    let test = lines
+        .iter()
+        .filter(|line| {
+            line.split_once(" [").is_some_and(|(status, _)| {
+                matches!(status, "FAIL" | "TIMEOUT") || status.starts_with("SIG")
+            })
+        })
+        .find_map(|line| line.rsplit(' ').next())
+        .unwrap_or("an unknown test");
+    let thread = format!("thread '{test}'");
+    let panic = lines
+        .iter()
+        .rposition(|line| line.starts_with(&thread) && line.contains("panicked at"));
+    Failure {
+        test: test.to_owned(),
+        message: panic.map_or_else(
+            || "no panic message".to_owned(),
+            |index| message(&lines[index + 1..]),
+        ),
+    }
+}
+
+/// Finds the violation in the output of the simulation, the disk scenarios or the model checker.
+fn program_failure(name: &str, args: &[&str], lines: &[&str]) -> Failure {
+    // The simulation starts a violation with `VIOLATION` and later names the seed. The disk scenarios print
+    // `FALLS SHORT`. The model checker prints its violation after the replay command.
+    let violation = lines
+        .iter()
+        .position(|line| line.starts_with("VIOLATION "))
+        .or_else(|| lines.iter().position(|line| line.contains("FALLS SHORT: ")))
+        .or_else(|| {
+            Some(
+                lines
+                    .iter()
+                    .rposition(|line| line.starts_with("replay: "))?
+                    + 1,
+            )
+        });
+    let seed = lines
+        .iter()
+        .find(|line| line.starts_with("seed ") && line.ends_with(": FAILED"))
+        .and_then(|line| line.split(' ').nth(1))
+        .map_or_else(String::new, |seed| format!(", seed {seed}"));
+    Failure {
+        test: format!("{name} {}{seed}", args.first().copied().unwrap_or_default()),
+        message: violation.map_or_else(
+            || last_line(lines).to_owned(),
+            |index| message(&lines[index..]),
+        ),
+    }
+}
+
+fn last_line<'a>(lines: &[&'a str]) -> &'a str {
+    lines
+        .iter()
+        .copied()
+        .rfind(|line| !line.is_empty())
+        .unwrap_or("no output")
+}
+
+/// Returns the message at the start of `lines`, shortened to four lines and 400 characters.
+fn message(lines: &[&str]) -> String {
+    const ENDS: [&str; 4] = [
+        "note: ",
+        "thread '",
+        "minimal failing input",
+        "error: test run failed",
+    ];
+    let lines: Vec<&str> = lines
+        .iter()
+        .copied()
+        .take_while(|line| !ENDS.iter().any(|end| line.starts_with(end)))
+        .filter(|line| !line.is_empty())
+        .take(4)
+        .collect();
+    lines.join("; ").chars().take(400).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const TEST: Check<'static> = Check::Test {
+        package: "a",
+        name: "b",
+    };
+
     #[test]
-    fn a_failed_test_is_reported_with_its_panic_message() {
-        let lines = [
-            "running 2 tests",
-            "thread 'a::b' (17) panicked at crates/a/src/b.rs:1:2:",
-            "assertion failed: the job is gone",
-            "note: run with `RUST_BACKTRACE=1`",
-            "test a::c ... ok",
-            "test a::b ... FAILED",
-        ];
-        let output = ProgramOutput {
-            lines: lines.map(str::to_owned).to_vec(),
-            failed: true,
-            timed_out: false,
+    fn a_failed_test_is_reported_with_its_panic_message() -> anyhow::Result<()> {
+        let output = "
+            PASS [   0.010s] (1/2) a a::c
+            FAIL [   0.012s] (2/2) a a::b
+            thread 'a::b' (17) panicked at crates/a/src/b.rs:1:2:
+            assertion failed: the job is gone
+            note: run with `RUST_BACKTRACE=1`";
+        let failure = Failure {
+            test: "a::b".to_owned(),
+            message: "assertion failed: the job is gone".to_owned(),
         };
-        let step = Step {
-            package: "a",
-            program: Program::UnitTests,
-            timeout: Duration::ZERO,
-        };
-        let failure = output.failure(&step).expect("a failure");
-        assert_eq!(failure.0, "a::b");
-        assert_eq!(failure.1, "assertion failed: the job is gone");
+        assert_eq!(
+            TEST.verdict(Some(EXIT_TEST_FAILED), output)?,
+            Verdict::Failed(failure)
+        );
+        Ok(())
+    }
+
+    #[test]
+    fn a_timeout_fails_a_test_but_leaves_a_suite_inconclusive() -> anyhow::Result<()> {
+        assert!(matches!(TEST.verdict(Some(124), "")?, Verdict::Failed(_)));
+        let suite = Check::Suite(Suite::parse_list("store")?[0]);
+        assert_eq!(suite.verdict(Some(124), "")?, Verdict::Inconclusive);
+        Ok(())
+    }
+
+    #[test]
+    fn a_failed_build_or_a_missing_test_catches_nothing() {
+        assert!(TEST.verdict(Some(101), "error: could not compile").is_err());
+        assert!(TEST.verdict(Some(4), "error: no tests to run").is_err());
     }
 }

@@ -26,7 +26,7 @@ pub(crate) use tree::{SourceFile, Tree};
 /// Checks all rules and prints the findings. Returns true if there are no errors.
 pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
     let tree = Tree::read(root)?;
-    let rules: [fn(&Tree) -> Vec<Finding>; 10] = [
+    let rules: [fn(&Tree) -> Vec<Finding>; 9] = [
         layers::check,
         cycles::check,
         frontends::check,
@@ -36,9 +36,9 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
         documents::check,
         citations::check,
         proto::check,
-        seeded::check,
     ];
     let mut findings: Vec<Finding> = rules.iter().flat_map(|rule| rule(&tree)).collect();
+    findings.extend(seeded::check(root, &tree));
     findings.extend(features::check(root)?);
     findings.sort();
     for finding in &findings {
