@@ -250,11 +250,11 @@ fn test_failure(lines: &[&str]) -> Failure {
 /// Finds the violation in the output of the simulation, the disk scenarios or the model checker.
 fn program_failure(name: &str, args: &[&str], lines: &[&str]) -> Failure {
     // The simulation starts a violation with `VIOLATION` and later names the seed. The disk scenarios print
-    // `FALLS SHORT`. The model checker prints its violation after the replay command.
+    // `reason:`. The model checker prints its violation after the replay command.
     let violation = lines
         .iter()
         .position(|line| line.starts_with("VIOLATION "))
-        .or_else(|| lines.iter().position(|line| line.contains("FALLS SHORT: ")))
+        .or_else(|| lines.iter().position(|line| line.starts_with("reason: ")))
         .or_else(|| {
             Some(
                 lines

@@ -53,8 +53,8 @@ const SUITES: &[Suite] = &[
     // Server processes on a file system that loses unsynced data. It requires root.
     Suite::program(
         "disks",
-        "trellis-chaos-disk",
-        &["story", "power-cut", "sync-error", "--rounds", "2"],
+        "trellis-chaos",
+        &["disks", "power-cut", "sync-error", "--rounds", "2"],
     )
     .with_server(),
     // Server processes in failover tests, and under a recorded load that the checker verifies.
