@@ -8,9 +8,10 @@ use trellis_types::{
 };
 
 use crate::{
-    RoutingTable, WorkerInfo,
+    LEVEL_3, LEVEL_4, RoutingTable, WorkerInfo,
     managed::{
-        BulkCommand, DropQueue, PullCommand, ReplaceDocument, SendCommand, SetQueue, SettleCommand,
+        BulkCommand, DocumentKind, DropQueue, Message, PullCommand, ReplaceDocument, SendCommand,
+        SetQueue, SettleCommand,
     },
 };
 
@@ -134,6 +135,56 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns the feature level that the command requires. It must not enter the log before the state machine has
+    /// reached that level.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Send(send) => send.messages.iter().map(Message::level).fold(2, u32::max),
+            Self::DropQueue(drop) if drop.purge.is_some() => LEVEL_3,
+            Self::Pull(pull) if pull.only_message.is_some() || pull.consecutive => LEVEL_3,
+            Self::ReplaceDocument(replace) if replace.kind == DocumentKind::Task => LEVEL_3,
+            Self::SetQueue(set) if set.policy.level() >= LEVEL_3 => LEVEL_3,
+            Self::Identify(_) => LEVEL_3,
+            Self::Claim(_) | Self::KeepPause(_) => LEVEL_4,
+            Self::Put { .. }
+            | Self::Reserve { .. }
+            | Self::ReserveJob { .. }
+            | Self::Delete { .. }
+            | Self::Release { .. }
+            | Self::Bury { .. }
+            | Self::Touch { .. }
+            | Self::Kick { .. }
+            | Self::KickChunk { .. }
+            | Self::KickJob { .. }
+            | Self::PauseTube { .. }
+            | Self::CancelReserve
+            // An older release ignores the fields of `CloseSession` that it does not know.
+            | Self::CloseSession { .. }
+            | Self::TubeRef { .. }
+            | Self::Undecodable => 1,
+            Self::SetQueue(_)
+            | Self::DropQueue(_)
+            | Self::Pull(_)
+            | Self::Settle(_)
+            | Self::Bulk(_)
+            | Self::ReplaceDocument(_) => 2,
+        }
+    }
+
+    /// Returns the number of messages that the command may affect, and at least 1. Limits that count commands in order
+    /// to bound the work of `apply` use this weight.
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Send(send) => send.messages.len().max(1),
+            Self::Settle(settle) => settle.items.len().max(1),
+            Self::Bulk(bulk) => bulk.jobs.len().max(1),
+            Self::Pull(pull) => usize::try_from(pull.messages_max)
+                .unwrap_or(usize::MAX)
+                .max(1),
+            _ => 1,
+        }
+    }
+
     /// Returns the command's job if [`Self::Claim`] can wrap the command.
     pub fn claimed_job(&self) -> Option<JobId> {
         match self {

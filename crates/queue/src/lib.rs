@@ -19,6 +19,7 @@
 mod change;
 mod command;
 mod entry;
+mod id;
 mod level;
 mod machine;
 pub mod managed;
@@ -31,15 +32,17 @@ mod worker;
 pub use change::{Change, Key};
 pub use command::{Command, LeaderCommand, Setting, UndeliveredJobs};
 pub use entry::{Batch, BatchItem, Entry, EntryContent};
+pub use id::TubeId;
 pub use level::{FEATURE_LEVEL, LEVEL_3, LEVEL_4};
-pub use machine::{LoadError, Machine, MessageCursor, MessageViewPage};
+pub use machine::{LoadError, Machine};
 pub use reply::{
     BatchStatus, CommandReply, CommandStatus, DiscardReason, Event, Outcome, Timing, TimingKind,
 };
 pub use routing::{GroupEntry, RoutingRule, RoutingTable};
 pub use row::{
-    BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, RetentionPause, Row, TubeId,
-    TubeRow,
+    BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, RetentionPause, Row, TubeRow,
 };
-pub use view::{IncarnationView, JobView, MisplacedTube, ServerView, TubeView};
+pub use view::{
+    IncarnationView, JobView, MessageCursor, MessageViewPage, MisplacedTube, ServerView, TubeView,
+};
 pub use worker::{Protocol, WorkerInfo, WorkerRow};

@@ -7,16 +7,12 @@ use trellis_types::{
 };
 
 use crate::{
-    Key, RoutingTable, WorkerInfo, WorkerRow,
+    Key, RoutingTable, TubeId, WorkerInfo, WorkerRow,
     managed::{
         AttributesRow, CountersRow, DedupRow, DocumentRow, HistorySegmentRow, MessageGroupRow,
         PullOptions, QueueRow, TimeSeriesRow,
     },
 };
-
-/// A tube's internal ID. A tube that is removed and created again gets a new one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct TubeId(pub u64);
 
 /// One row of the replicated state. [`Key`] describes each kind.
 ///

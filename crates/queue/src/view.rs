@@ -2,6 +2,8 @@
 
 use trellis_types::{Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, TubeName};
 
+use crate::managed::MessageView;
+
 /// The data of `stats-job` (protocol 7.4). Times are relative to the `now` of the query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobView {
@@ -101,4 +103,27 @@ pub struct IncarnationView {
     pub last_seq: u64,
     /// Whether the incarnation is suspended, so that its blocked reserves receive no jobs.
     pub suspended: bool,
+}
+
+/// The position at which a listing of messages continues. The meaning of the sort keys depends on the listing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MessageCursor {
+    /// The message group's ID, or 0 for messages without a key and in listings that are not grouped by key.
+    pub message_group: u64,
+    /// The first sort key: a priority, a due time or a burial sequence number.
+    pub primary: u64,
+    /// The second sort key: an order number or an arrival sequence number.
+    pub secondary: u64,
+    /// The message ID.
+    pub job: u64,
+}
+
+/// One page of a listing of messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MessageViewPage {
+    pub messages: Vec<MessageView>,
+    /// The position of the first entry that was not examined, or `None` at the end of the listing.
+    pub next: Option<MessageCursor>,
+    /// The number of entries examined, including those that were skipped or filtered out.
+    pub examined: usize,
 }

@@ -1,8 +1,10 @@
 //! Consistency checks of the state machine.
 
+use trellis_types::Timestamp;
+
 use super::{
     Machine,
-    load::{LoadError, ensure},
+    load::error::{LoadError, ensure},
 };
 
 impl Machine {
@@ -28,7 +30,7 @@ impl Machine {
                     && self.pull_workers == rebuilt.pull_workers,
             ),
             (
-                "the unseen reservations differ from those of the jobs",
+                "the undelivered reservations differ from those of the jobs",
                 self.undelivered == rebuilt.undelivered,
             ),
             (
@@ -44,11 +46,11 @@ impl Machine {
                 self.tube_ids == rebuilt.tube_ids,
             ),
             (
-                "the highest runs differ from their rows",
+                "the highest epochs differ from their rows",
                 self.highest_epochs == rebuilt.highest_epochs,
             ),
             (
-                "sessions, wait lists or references differ",
+                "sessions, wait queues or references differ",
                 self.incarnations == rebuilt.incarnations,
             ),
             (
@@ -113,9 +115,48 @@ impl Machine {
                     .tube_by_name(name)
                     .and_then(|tube| self.next_to_deliver(tube));
                 ensure(state.suspended || deliverable.is_none(), || {
-                    format!("a session of {incarnation} waits for {name} beside a ready job")
+                    format!("a session of {incarnation} waits for {name} although a job is ready")
                 })?;
             }
+        }
+        Ok(())
+    }
+
+    /// Checks two invariants that hold between log entries: a queue's totals account for all its messages, and only a
+    /// queue with a rate limit has an empty token bucket.
+    fn check_queues(&self) -> Result<(), LoadError> {
+        for (_, tube) in self.tubes.iter() {
+            let Some(managed) = &tube.managed else {
+                continue;
+            };
+            let totals = managed.counters.totals;
+            let arrivals = totals.arrivals();
+            let accounted_for = [
+                totals.done,
+                totals.dropped,
+                totals.expired,
+                totals.deleted,
+                totals.moved_out,
+                tube.job_count(),
+            ]
+            .into_iter()
+            .fold(0, u64::saturating_add);
+            ensure(arrivals == accounted_for, || {
+                format!(
+                    "{arrivals} messages entered {}, but {accounted_for} are accounted for",
+                    tube.name
+                )
+            })?;
+            let bucket = managed.counters.token_bucket;
+            ensure(
+                bucket.empty_until == Timestamp(0) || managed.config.policy.rate.is_some(),
+                || {
+                    format!(
+                        "the queue {} waits for rate-limit tokens but has no rate limit",
+                        tube.name
+                    )
+                },
+            )?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
-use super::{DeadLetterReason, DocumentKind, Policy};
+use super::{DeadLetterReason, DedupMode, DocumentKind, Policy};
 use crate::WorkerInfo;
 
 /// Creates a queue, converts a tube to one, or replaces a queue's configuration.
@@ -148,21 +148,6 @@ pub struct Dedup {
     pub mode: DedupMode,
     /// How long the ID is remembered in the modes [`DedupMode::Window`] and [`DedupMode::FullWindow`].
     pub window_ms: u64,
-}
-
-/// How long a deduplication ID is remembered. Except with `FullWindow`, it is also forgotten when the message is
-/// buried, dead-lettered, dropped, deleted or moved, or when it expires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum DedupMode {
-    /// For `window_ms` after the send, even if the message is acknowledged sooner.
-    Window,
-    /// Until the message is first delivered.
-    UntilStarted,
-    /// Until the message is acknowledged.
-    UntilDone,
-    /// For `window_ms` after the send, even if the message is dead-lettered or moved. Only a deletion ends the window
-    /// early (level 3).
-    FullWindow,
 }
 
 /// Identifies a request, so that a retry returns the original result instead of taking effect again.

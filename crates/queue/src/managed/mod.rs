@@ -10,7 +10,7 @@ mod row;
 mod view;
 
 pub use command::{
-    BulkCommand, BulkOperation, Cutoff, Dedup, DedupMode, Disposition, DropQueue, IdempotencyKey,
+    BulkCommand, BulkOperation, Cutoff, Dedup, Disposition, DropQueue, IdempotencyKey,
     ImportedDeadLetter, ImportedState, Message, Phase, PullCommand, Purge, QueuePosition,
     ReplaceDocument, SendCommand, SetQueue, SettleCommand, Settlement, WebhookResponse,
 };
@@ -22,7 +22,7 @@ pub use policy::{ExhaustedAction, PerKeyPolicy, Policy, Rate};
 pub use reply::{ManagedReply, PulledMessage, QueueError, SendOutcome, SettleOutcome};
 pub use row::{
     Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo, DeadLetterReason,
-    DedupItem, DedupRecord, DedupRow, Document, DocumentId, DocumentKind, DocumentRow,
+    DedupItem, DedupMode, DedupRecord, DedupRow, Document, DocumentId, DocumentKind, DocumentRow,
     MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow, Resolution, TimeBucket,
     TimeSeries, TimeSeriesRow, TokenBucket, Totals,
 };

@@ -314,7 +314,7 @@ fn contradictory_rows_are_rejected() {
     assert_load_error(load_with_job(1, |row| row.ttr = Seconds(0)), "no TTR");
     assert_load_error(
         load_with_job(1, |row| row.undelivered = row.reserves + 1),
-        "unseen",
+        "undelivered",
     );
     assert_load_error(
         load_with_job(1, |row| {
@@ -406,7 +406,7 @@ fn states_that_apply_cannot_produce_are_rejected() {
     });
     assert_load_error(
         Machine::load(rows).map_err(|error| error.0),
-        "beside a ready job",
+        "although a job is ready",
     );
 
     let tube = populated_fixture().machine.row(Key::Tube(TubeId(2)));

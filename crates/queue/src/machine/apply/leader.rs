@@ -1,0 +1,66 @@
+//! Applies leader commands, including changes to the replicated settings.
+
+use crate::{LeaderCommand, Outcome, Setting, machine::Machine};
+
+impl Machine {
+    pub(super) fn apply_leader_command(&mut self, command: &LeaderCommand, out: &mut Outcome) {
+        match command {
+            LeaderCommand::OpenIncarnation(incarnation) => self.open_incarnation(*incarnation, out),
+            LeaderCommand::SuspendIncarnation(incarnation) => {
+                self.suspend_incarnation(*incarnation)
+            }
+            LeaderCommand::ResumeIncarnation(incarnation) => {
+                self.resume_incarnation(*incarnation, out)
+            }
+            LeaderCommand::ExpireIncarnation(incarnation) => {
+                self.end_incarnation(*incarnation, out)
+            }
+            LeaderCommand::OrphanReservations { incarnation, until } => {
+                self.end_incarnation_with_grace(*incarnation, *until, out)
+            }
+            LeaderCommand::RevokeReservations { incarnation, after } => {
+                self.revoke_reservations(*incarnation, *after, out)
+            }
+            LeaderCommand::RetireNode(node) => self.retire_node(*node, out),
+            LeaderCommand::Set(setting) => self.apply_setting(*setting),
+            LeaderCommand::JoinGroups(group) => self.join_groups(*group),
+            LeaderCommand::SetRouting(table) => self.set_routing(table),
+            LeaderCommand::RecordFault => self.record_fault(),
+            LeaderCommand::RecordQueueFault(queue) => self.record_queue_fault(queue),
+            LeaderCommand::SkipIds(count) => {
+                if self.at_level_4() {
+                    self.meta.skip_ids(*count);
+                }
+            }
+            LeaderCommand::ConfirmHealth(through) => self.confirm_health(*through, out),
+            // `apply` has already advanced the time and fired the timers.
+            LeaderCommand::Tick => {}
+        }
+    }
+
+    /// Changes a setting. Lowering a limit on jobs or tubes does not remove those that already exceed it.
+    fn apply_setting(&mut self, setting: Setting) {
+        match setting {
+            Setting::PutsRefused(refused) => self.meta.puts_refused = refused,
+            Setting::JobsMax(max) => self.meta.jobs_max = max,
+            Setting::JobBytesMax(max) => self.meta.job_bytes_max = max,
+            Setting::TubesMax(max) => self.meta.tubes_max = max,
+            Setting::WatchNamesMax(max) => self.meta.watch_names_max = max,
+            Setting::HistoryBytesMax(max) => {
+                if self.at_level_3() {
+                    self.meta.history_bytes_max = Some(max);
+                    self.trim_history_to_budget();
+                }
+            }
+            Setting::HistoryClusterId(cluster_id) => self.set_history_cluster_id(cluster_id),
+            Setting::FeatureLevel(level) => {
+                let was_below_level_3 = !self.at_level_3();
+                self.meta.raise_level(level);
+                if was_below_level_3 && self.at_level_3() {
+                    self.reindex_queues();
+                }
+                self.reindex_all_ages();
+            }
+        }
+    }
+}

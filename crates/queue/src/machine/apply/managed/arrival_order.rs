@@ -1,0 +1,47 @@
+//! Delivers each key's messages in order of arrival, regardless of priority and state (ADR 0016).
+
+use trellis_types::{JobId, Timestamp};
+
+use crate::{
+    TubeId,
+    machine::{Machine, state::PackedState},
+};
+
+impl Machine {
+    /// Returns whether the queue delivers each key's messages in order of arrival, which requires ordered keys and
+    /// feature level 3.
+    pub(super) fn is_fifo(&self, tube: TubeId) -> bool {
+        self.at_level_3()
+            && self
+                .managed(tube)
+                .is_some_and(|managed| managed.config.policy.per_key.ordered)
+    }
+
+    /// Finds the latest message that has the same key as `id` and is not ready. If it is delayed and has never been
+    /// delivered, returns when it becomes due.
+    pub(super) fn last_delay_in_message_group(&self, id: JobId) -> Option<Timestamp> {
+        let message_group = self.message_group_of(id).filter(|_| self.at_level_3())?;
+        let not_ready = &self
+            .managed(self.message_groups.get(&message_group)?.tube)?
+            .arrival_order
+            .not_ready;
+        let (_, _, last) = not_ready
+            .range((message_group, 0, JobId(0))..=(message_group, u64::MAX, JobId(u64::MAX)))
+            .next_back()?;
+        match self.jobs.get(*last).map(|job| (job.state, job.reserves))? {
+            (PackedState::Delayed(until), 0) => Some(until),
+            _ => None,
+        }
+    }
+
+    /// Returns the next ready message of the key of `previous`, for a pull that takes consecutive messages. The key has
+    /// no head at this point, because `previous` is in flight.
+    pub(super) fn next_consecutive(&self, tube: TubeId, previous: JobId) -> Option<JobId> {
+        let managed = self.managed(tube).filter(|_| self.is_fifo(tube))?;
+        if managed.is_delivery_blocked(self.tubes.get(tube)?.reserved) {
+            return None;
+        }
+        let message_group = self.message_group_of(previous)?;
+        managed.arrival_order.first_ready(message_group)
+    }
+}

@@ -1,0 +1,224 @@
+//! Creates queues, converts tubes to queues, and changes their policies.
+
+use bytes::Bytes;
+use trellis_types::{TubeName, limits};
+
+use crate::{
+    Key, Outcome, TubeId,
+    machine::{
+        Machine,
+        state::{
+            ManagedQueue,
+            sizes::{FAILURE_BYTES, queue_bytes},
+        },
+    },
+    managed::{
+        ExhaustedAction, ManagedReply, Policy, QueueConfig, QueueError, Resolution, SetQueue,
+    },
+};
+
+impl Machine {
+    /// Validates a command without applying it. Returns the memory that the queue is charged before and after the
+    /// change, or the error with which the command would fail now.
+    pub fn check_set_queue(&self, command: &SetQueue) -> Result<(u64, u64), QueueError> {
+        let existing = self.tube_ids.get(&command.tube).copied();
+        let queue = existing.and_then(|tube| self.managed(tube));
+        let version = queue.map_or(0, |managed| managed.config.version);
+        if command.version.is_some_and(|expected| expected != version) {
+            return Err(QueueError::Conflict(version));
+        }
+        if queue.is_some_and(|managed| managed.config.deleting) {
+            return Err(QueueError::Deleting);
+        }
+        if let Some(dead_letter_queue) = &command.policy.dead_letter_queue
+            && let Err(error) = self.check_dead_letter_chain(&command.tube, dead_letter_queue)
+        {
+            return Err(error);
+        }
+        let is_new = queue.is_none();
+        if is_new && self.rejects_puts_to(&command.tube) {
+            return Err(QueueError::WrongGroup);
+        }
+        if is_new && self.counts.queues >= limits::QUEUES_MAX {
+            return Err(QueueError::TooMany);
+        }
+        let size_before = queue.map_or(0, |managed| {
+            queue_bytes(&managed.config.policy, &managed.config.annotations)
+        });
+        let converted = existing
+            .filter(|_| is_new)
+            .and_then(|tube| self.tubes.get(tube));
+        let failure_bytes =
+            converted.map_or(0, |tube| tube.job_count().saturating_mul(FAILURE_BYTES));
+        let size = queue_bytes(
+            &self.policy_at_current_level(&command.policy),
+            &command.annotations,
+        )
+        .saturating_add(failure_bytes);
+        let backlog = existing
+            .filter(|_| !is_new)
+            .and_then(|tube| self.tubes.get(tube))
+            .map_or(0, |tube| tube.job_count());
+        if !self.may_grow(size_before, size) && !self.may_grow_to_drain(size_before, size, backlog)
+        {
+            return Err(QueueError::MemoryFull);
+        }
+        Ok((size_before, size))
+    }
+
+    /// Creates a queue, converts a tube to one, or replaces a queue's configuration.
+    ///
+    /// The messages stay where they are. Changing the per-key policy or, from feature level 4, enabling or disabling
+    /// retention takes time that grows with the backlog.
+    pub(crate) fn set_queue(&mut self, command: &SetQueue, out: &mut Outcome) -> ManagedReply {
+        let (size_before, size) = match self.check_set_queue(command) {
+            Ok(sizes) => sizes,
+            Err(error) => return ManagedReply::Refused(error),
+        };
+        let Some(tube) = self.get_or_create_tube(&command.tube) else {
+            return ManagedReply::Refused(QueueError::TooMany);
+        };
+
+        let old_config = self.managed(tube).map(|managed| managed.config.clone());
+        let mut policy = self.policy_at_current_level(&command.policy);
+        policy.exhausted = policy.exhausted.or(match &old_config {
+            Some(config) => config.policy.exhausted,
+            None => Some(self.default_exhausted_action(tube)),
+        });
+        if let Some(config) = &old_config
+            && config.policy == policy
+            && config.annotations == command.annotations
+        {
+            return ManagedReply::QueueSet {
+                version: config.version,
+            };
+        }
+
+        self.mark_dirty(Key::Queue(tube));
+        self.account_memory(size_before, size);
+        let version = self.allocate_sequence();
+        let config = QueueConfig {
+            version,
+            salt: old_config
+                .as_ref()
+                .map_or(command.salt, |config| config.salt),
+            policy,
+            // Copy the annotations, because a slice would keep the whole log entry in memory.
+            annotations: Bytes::copy_from_slice(&command.annotations),
+            deleting: false,
+        };
+        match config.may_have_consumer() {
+            true => self.queues_with_consumers.insert(tube),
+            false => self.queues_with_consumers.remove(&tube),
+        };
+        let dead_letter_queue = config.policy.dead_letter_queue.clone();
+        if old_config.is_none() {
+            self.convert_to_queue(tube, config);
+        } else if let Some(managed) = self.managed_mut(tube) {
+            managed.config = config;
+        }
+        let old_policy = old_config.map(|config| config.policy);
+        let old_dead_letter_queue = old_policy
+            .as_ref()
+            .and_then(|policy| policy.dead_letter_queue.as_ref());
+        self.update_dead_letter_sources(old_dead_letter_queue, false);
+        self.update_dead_letter_sources(dead_letter_queue.as_ref(), true);
+
+        if old_policy.as_ref().is_none_or(|old| old.history.is_none()) && self.keeps_history(tube) {
+            self.record_history_gap(tube, self.meta.now);
+        }
+        self.trim_history(tube);
+        if let Some(old_policy) = old_policy {
+            if old_policy.rate != command.policy.rate {
+                self.reset_token_bucket(tube);
+            }
+            // Refreshing all heads can take seconds in a queue with very many keys, so do it only if the per-key policy
+            // has changed.
+            if old_policy.per_key != command.policy.per_key {
+                self.invalidate_all_heads(tube);
+            }
+        }
+        self.reindex_unkeyed(tube);
+        self.schedule_retention_check(tube);
+        self.reindex_ages(tube);
+        self.refresh_heads();
+        self.dispatch(tube, out);
+        ManagedReply::QueueSet { version }
+    }
+
+    /// Removes the settings that the current feature level does not support, because older nodes would ignore them.
+    fn policy_at_current_level(&self, policy: &Policy) -> Policy {
+        Policy {
+            history: policy.history.filter(|_| self.at_level_3()),
+            history_bytes: policy.history_bytes.filter(|_| self.at_level_3()),
+            ..policy.clone()
+        }
+    }
+
+    /// A tube that has had jobs buries exhausted messages, so that converting it loses none. A new queue drops them.
+    fn default_exhausted_action(&self, tube: TubeId) -> ExhaustedAction {
+        match self.tubes.get(tube).is_some_and(|tube| tube.total_jobs > 0) {
+            true => ExhaustedAction::Bury,
+            false => ExhaustedAction::Drop,
+        }
+    }
+
+    fn convert_to_queue(&mut self, tube: TubeId, config: QueueConfig) {
+        self.mark_dirty(Key::Counters(tube));
+        for resolution in Resolution::ALL {
+            self.mark_dirty(Key::TimeSeries(tube, resolution));
+        }
+        let now = self.meta.now;
+        if let Some(tube) = self.tubes.get_mut(tube) {
+            let mut managed = ManagedQueue::new(config);
+            managed.counters.totals.moved_in = tube.job_count();
+            for resolution in Resolution::ALL {
+                let series = managed.stats.series_mut(resolution);
+                series.current_bucket = resolution.bucket_at(now);
+                series.totals_at_start = managed.counters.totals;
+            }
+            tube.managed = Some(Box::new(managed));
+        }
+        self.counts.queues = self.counts.queues.saturating_add(1);
+        if self.tubes.get(tube).is_some_and(|tube| tube.reserved > 0) {
+            self.reindex_deadlines();
+        }
+    }
+
+    /// Checks that the chain of dead-letter queues that starts at `first` exists and does not lead back to `queue`.
+    fn check_dead_letter_chain(
+        &self,
+        queue: &TubeName,
+        first: &TubeName,
+    ) -> Result<(), QueueError> {
+        let mut next = Some(first.clone());
+        for _ in 0..=self.counts.queues {
+            let Some(name) = next else { return Ok(()) };
+            if name == *queue {
+                return Err(QueueError::DeadLetterLoop);
+            }
+            let tube = self.tube_ids.get(&name).copied();
+            let managed = tube.and_then(|tube| self.managed(tube));
+            let managed = managed.filter(|managed| !managed.config.deleting);
+            let managed = managed.ok_or(QueueError::NoDeadLetterQueue)?;
+            next = managed.config.policy.dead_letter_queue.clone();
+        }
+        // The chain is longer than the number of queues, so it has a loop elsewhere. This check prevents such loops, so
+        // this is unreachable.
+        Err(QueueError::DeadLetterLoop)
+    }
+
+    pub(super) fn update_dead_letter_sources(
+        &mut self,
+        dead_letter_queue: Option<&TubeName>,
+        is_added: bool,
+    ) {
+        let tube = dead_letter_queue.and_then(|name| self.tube_ids.get(name).copied());
+        if let Some(managed) = tube.and_then(|tube| self.managed_mut(tube)) {
+            managed.dead_letter_sources = match is_added {
+                true => managed.dead_letter_sources.saturating_add(1),
+                false => managed.dead_letter_sources.saturating_sub(1),
+            };
+        }
+    }
+}

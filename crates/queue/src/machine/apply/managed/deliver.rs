@@ -1,0 +1,309 @@
+//! Pulls, which deliver a batch of messages to a worker or block until one is ready.
+//!
+//! A blocked pull waits in the same wait queues as a blocked `reserve`. A pull with an idempotency key leaves a
+//! deduplication record, which names the blocked session or lists the delivered messages. A retry through any node then
+//! replaces the blocked pull or receives the same messages, so that a lost reply does not strand them (design 16.5).
+
+use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName, limits};
+
+use super::{counters::metered_operations, memory::MemoryPurpose};
+use crate::{
+    CommandReply, CommandStatus, Outcome, TubeId,
+    machine::{Machine, state::PackedState},
+    managed::{
+        DedupItem, DedupMode, DedupRecord, ManagedReply, PullCommand, PullOptions, PulledMessage,
+        QueueError,
+    },
+};
+
+/// Below feature level 4, a pull's deduplication record expires this long after the latest deadline of its leases.
+const REPLAY_MS: u64 = 60_000;
+
+impl Machine {
+    /// Delivers ready messages, or blocks the session until there are some.
+    ///
+    /// A retry with the same idempotency key replaces the original pull if that is still blocked. If the original was
+    /// served, the retry receives those of its messages that are still in the same delivery.
+    pub(crate) fn pull(
+        &mut self,
+        session: SessionId,
+        pull: &PullCommand,
+        out: &mut Outcome,
+    ) -> CommandStatus {
+        let reply = |reply| CommandStatus::Reply(CommandReply::Managed(Box::new(reply)));
+        let Some(tube) = self.queue_named(&pull.tube) else {
+            return reply(ManagedReply::Refused(QueueError::NoQueue));
+        };
+        if let Some(job) = pull.only_message.filter(|_| self.at_level_3()) {
+            let pulled = self.pull_by_id(tube, job, session, pull);
+            return reply(ManagedReply::Pulled(pulled.into_iter().collect()));
+        }
+        self.remove_expired_dedup(2);
+        let mut dedup_key = pull
+            .idempotency_key
+            .map(|request| self.request_dedup_key(tube, request));
+        if let Some((hash, fingerprint)) = dedup_key {
+            match self.dedup_record(hash).cloned() {
+                Some(record) if record.fingerprint != fingerprint => {
+                    return reply(ManagedReply::Refused(QueueError::KeyReused));
+                }
+                Some(DedupRecord {
+                    waiter: Some(earlier_session),
+                    ..
+                }) => self.finish_blocked_reserve(earlier_session, CommandReply::TimedOut, out),
+                Some(record) => return reply(ManagedReply::Pulled(self.replay_leases(&record))),
+                None if self.has_memory(1, limits::JOB_MEMORY_BYTES, MemoryPurpose::Delivery) => {}
+                // Memory is full, but workers must be able to drain the queue to free it. Serve the pull without a
+                // deduplication record.
+                None if self.at_level_3() => dedup_key = None,
+                None => return reply(ManagedReply::Refused(QueueError::MemoryFull)),
+            }
+        }
+        let options = PullOptions {
+            messages_max: pull.messages_max.max(1),
+            bytes_max: pull.bytes_max,
+            timeout: pull.timeout,
+            lease: pull.lease,
+            consecutive: pull.consecutive && self.at_level_3(),
+            dedup_key: dedup_key.map(|(dedup_key, _)| dedup_key),
+            fingerprint: dedup_key.map_or(0, |(_, fingerprint)| fingerprint),
+            worker: pull.worker.clone().filter(|_| self.at_level_3()),
+        };
+        let is_poll = pull.wait == Some(Seconds(0));
+        let suspended = self
+            .incarnations
+            .get(&session.incarnation)
+            .is_none_or(|state| state.suspended);
+        if is_poll || !suspended {
+            let pulled = self.deliver(tube, session, &options);
+            if is_poll || !pulled.is_empty() {
+                return reply(ManagedReply::Pulled(pulled));
+            }
+        }
+        let until = pull.wait.map(|wait| self.meta.now.after(wait));
+        self.block_pull(session, &pull.tube, until, options);
+        CommandStatus::Blocked
+    }
+
+    /// Delivers the message `id` ahead of its turn, if the queue can deliver now and the message is eligible.
+    fn pull_by_id(
+        &mut self,
+        tube: TubeId,
+        id: JobId,
+        session: SessionId,
+        pull: &PullCommand,
+    ) -> Option<PulledMessage> {
+        self.next_to_deliver(self.tubes.get(tube)?)?;
+        let job = self
+            .jobs
+            .get(id)
+            .filter(|job| job.tube == tube && self.is_eligible(id))?;
+        let body_bytes = job.body_bytes;
+        let timeout = pull.timeout.unwrap_or_else(|| self.pull_timeout(job));
+        let attempt = self.start_reservation_for(id, holder_for(pull.lease, session), timeout)?;
+        self.set_pull_worker(id, pull.worker.as_ref());
+        Some(PulledMessage {
+            job: id,
+            attempt,
+            body_bytes,
+            replayed: false,
+        })
+    }
+
+    /// Returns whether a message is ready and its key allows it to be delivered. Does not check the limits of the whole
+    /// queue.
+    pub fn is_eligible(&self, id: JobId) -> bool {
+        let is_fifo = self.queue_of(id).is_some_and(|tube| self.is_fifo(tube));
+        let may_start = |message_group| {
+            self.eligible_head(message_group)
+                .is_some_and(|first| first.job == id || !is_fifo)
+        };
+        self.jobs
+            .get(id)
+            .is_some_and(|job| job.state == PackedState::Ready)
+            && self.message_group_of(id).is_none_or(may_start)
+    }
+
+    /// Returns the messages of an earlier pull that are still in flight with the same attempt number.
+    fn replay_leases(&self, record: &DedupRecord) -> Vec<PulledMessage> {
+        let is_active = |item: &&DedupItem| {
+            self.reservations.contains_key(&item.job)
+                && self
+                    .jobs
+                    .get(item.job)
+                    .is_some_and(|job| job.reserves == item.attempt)
+        };
+        record
+            .messages
+            .iter()
+            .filter(is_active)
+            .filter_map(|item| {
+                Some(PulledMessage {
+                    job: item.job,
+                    attempt: item.attempt,
+                    body_bytes: self.jobs.get(item.job)?.body_bytes,
+                    replayed: true,
+                })
+            })
+            .collect()
+    }
+
+    fn block_pull(
+        &mut self,
+        session: SessionId,
+        tube: &TubeName,
+        until: Option<Timestamp>,
+        options: PullOptions,
+    ) {
+        if let Some(hash) = options.dedup_key {
+            self.insert_dedup(
+                hash,
+                DedupRecord {
+                    fingerprint: options.fingerprint,
+                    expires_at: Timestamp(u64::MAX),
+                    messages: Vec::new(),
+                    waiter: Some(session),
+                },
+            );
+        }
+        self.block(session, std::slice::from_ref(tube), until, Some(options));
+    }
+
+    /// Reserves ready messages for a pull, in delivery order, up to its limits.
+    ///
+    /// The first message is exempt from the byte limit. Beyond their first messages, all pulls in one log entry
+    /// together get at most [`limits::PULLED_PER_ENTRY_MAX`], so that the end of a pause cannot deliver a whole backlog
+    /// in one step.
+    pub(crate) fn deliver(
+        &mut self,
+        tube: TubeId,
+        session: SessionId,
+        options: &PullOptions,
+    ) -> Vec<PulledMessage> {
+        let holder = holder_for(options.lease, session);
+        let mut pulled: Vec<PulledMessage> = Vec::new();
+        let mut bytes = 0_u64;
+        while pulled.len() < usize::try_from(options.messages_max).unwrap_or(usize::MAX) {
+            self.refresh_heads();
+            let previous = pulled.last().filter(|_| options.consecutive);
+            let next = previous.and_then(|message| self.next_consecutive(tube, message.job));
+            let Some(id) = next.or_else(|| Some(self.next_to_deliver(self.tubes.get(tube)?)?.job))
+            else {
+                break;
+            };
+            let Some((ttr, body_bytes)) = self
+                .jobs
+                .get(id)
+                .map(|job| (self.pull_timeout(job), job.body_bytes))
+            else {
+                break;
+            };
+            bytes = bytes.saturating_add(u64::from(body_bytes));
+            if !pulled.is_empty() {
+                if bytes > options.bytes_max || self.extra_pulled >= limits::PULLED_PER_ENTRY_MAX {
+                    break;
+                }
+                self.extra_pulled = self.extra_pulled.saturating_add(1);
+            }
+            let ttr = options.timeout.unwrap_or(ttr);
+            let Some(attempt) = self.start_reservation_for(id, holder, ttr) else {
+                break;
+            };
+            self.set_pull_worker(id, options.worker.as_ref());
+            pulled.push(PulledMessage {
+                job: id,
+                attempt,
+                body_bytes,
+                replayed: false,
+            });
+        }
+        if let Some(hash) = options.dedup_key
+            && !pulled.is_empty()
+        {
+            self.insert_pull_dedup(hash, options.fingerprint, &pulled);
+        }
+        pulled
+    }
+
+    fn insert_pull_dedup(&mut self, hash: [u64; 2], fingerprint: u64, pulled: &[PulledMessage]) {
+        let last_deadline = pulled
+            .iter()
+            .filter_map(|pulled| self.reservations.get(&pulled.job))
+            .map(|reservation| reservation.deadline)
+            .max()
+            .unwrap_or(self.meta.now);
+        let messages = (0_u32..)
+            .zip(pulled)
+            .map(|(index, pulled)| DedupItem {
+                index,
+                job: pulled.job,
+                attempt: pulled.attempt,
+                duplicate: false,
+            })
+            .collect();
+        self.insert_dedup(
+            hash,
+            DedupRecord {
+                fingerprint,
+                expires_at: match self.at_level_4() {
+                    true => self.meta.now.after_ms(limits::IDEMPOTENCY_WINDOW_MS),
+                    false => last_deadline.after_ms(REPLAY_MS),
+                },
+                messages,
+                waiter: None,
+            },
+        );
+    }
+
+    /// Updates a queue's totals, rate limiter and deduplication state for a delivery that has begun. Does nothing for a
+    /// plain tube.
+    pub(crate) fn on_delivery_started(&mut self, job: JobId, tube: TubeId, body_bytes: u32) {
+        if self.managed(tube).is_none() {
+            return;
+        }
+        self.update_totals(tube, |totals| {
+            totals.delivered = totals.delivered.saturating_add(1);
+            totals.operations = totals
+                .operations
+                .saturating_add(metered_operations(body_bytes));
+        });
+        self.take_token(tube);
+        self.record_wait_time(job, tube);
+        let until_started = self
+            .attributes
+            .get(&job)
+            .and_then(|attributes| attributes.dedup)
+            .is_some_and(|(_, mode)| mode == DedupMode::UntilStarted);
+        if until_started {
+            self.release_dedup(job);
+        }
+    }
+
+    /// Returns the sessions that are blocked in a pull from this queue.
+    pub(super) fn blocked_pulls(&self, name: &TubeName) -> Vec<SessionId> {
+        self.incarnations
+            .iter()
+            .filter_map(|(incarnation, state)| {
+                Some((incarnation, state, state.wait_queues.get(name)?))
+            })
+            .flat_map(|(incarnation, state, wait_queue)| {
+                wait_queue.values().filter_map(|connection| {
+                    let wait = state.sessions.get(connection)?.blocked_reserve.as_ref()?;
+                    wait.pull.as_ref()?;
+                    Some(SessionId {
+                        incarnation: *incarnation,
+                        connection: *connection,
+                    })
+                })
+            })
+            .collect()
+    }
+}
+
+/// Returns the holder of a pull's reservations. A lease belongs to no session, which the default session ID represents.
+fn holder_for(lease: bool, session: SessionId) -> SessionId {
+    match lease {
+        true => SessionId::default(),
+        false => session,
+    }
+}

@@ -1,0 +1,130 @@
+//! Decides whether a timeout or a broken connection counts as a failure of the message (ADR 0015).
+//!
+//! The cause may be a cluster fault rather than the worker, and counting it could drop a message on its last attempt.
+//! From feature level 3, a fault is therefore recorded by saving the next sequence number in `fault_sequence`, for the
+//! whole cluster or, from level 4, for one queue. A reservation with a lower sequence number overlapped the fault. It
+//! is *excused*: if it is abandoned, its message becomes ready without a failure.
+//!
+//! The leader notices a fault only after it has begun, possibly after a deadline. A delivery therefore times out only
+//! once the leader has confirmed that it has recorded all faults up to that deadline.
+
+use std::collections::BTreeSet;
+
+use trellis_types::{JobId, Timestamp, TubeName, limits};
+
+use super::fail::Failure;
+use crate::{
+    Key, Outcome, TubeId,
+    machine::{
+        Machine,
+        state::{Job, is_lease},
+    },
+    managed::AttemptOutcome,
+};
+
+/// How a delivery ended without a settlement.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum AbandonReason {
+    TimedOut,
+    Disconnected,
+}
+
+impl Machine {
+    /// Returns whether a cluster fault may have prevented the worker from settling the message.
+    fn is_interrupted(&self, job: JobId) -> bool {
+        let Some(reservation) = self.reservations.get(&job).filter(|_| self.at_level_3()) else {
+            return false;
+        };
+        // A lease can be settled through any node, so any suspended node may have lost its settlement.
+        let is_involved = |incarnation| {
+            is_lease(reservation.holder) || incarnation == reservation.holder.incarnation
+        };
+        let queue = self.queue_of(job).and_then(|tube| self.managed(tube));
+        reservation.sequence < self.meta.fault_sequence
+            || queue.is_some_and(|queue| reservation.sequence < queue.counters.fault_sequence)
+            || self
+                .incarnations
+                .iter()
+                .any(|(incarnation, state)| state.suspended && is_involved(*incarnation))
+    }
+
+    /// Returns whether the leader must record cluster faults in the log.
+    pub fn records_faults(&self) -> bool {
+        self.at_level_3() && self.counts.queues > 0
+    }
+
+    /// Returns the earliest delivery timeout, if it cannot fire until a
+    /// [`LeaderCommand::ConfirmHealth`](crate::LeaderCommand::ConfirmHealth) covers it.
+    pub fn next_unconfirmed_timeout(&self) -> Option<Timestamp> {
+        let (at, _) = self.timers.delivery_timeouts.first()?;
+        Some(*at).filter(|at| *at > self.meta.health_confirmed)
+    }
+
+    pub(crate) fn record_fault(&mut self) {
+        if self.at_level_3() {
+            self.meta.fault_sequence = self.meta.next_sequence;
+        }
+    }
+
+    pub(crate) fn record_queue_fault(&mut self, name: &TubeName) {
+        let Some(tube) = self.queue_named(name).filter(|_| self.at_level_4()) else {
+            return;
+        };
+        self.mark_dirty(Key::Counters(tube));
+        let sequence = self.meta.next_sequence;
+        if let Some(managed) = self.managed_mut(tube) {
+            managed.counters.fault_sequence = sequence;
+        }
+    }
+
+    pub(crate) fn confirm_health(&mut self, through: Timestamp, out: &mut Outcome) {
+        if self.at_level_3() {
+            self.meta.health_confirmed = self.meta.health_confirmed.max(through.min(self.meta.now));
+            self.fire_timers(limits::BACKLOG_TIMERS_PER_TICK, out);
+        }
+    }
+
+    /// Ends a delivery that the worker did not settle. This counts as a failure unless a cluster fault excuses it.
+    pub(crate) fn abandon(
+        &mut self,
+        id: JobId,
+        reason: AbandonReason,
+        update: impl FnOnce(&mut Job),
+        out: &mut Outcome,
+    ) {
+        if self.is_interrupted(id) {
+            self.record_attempt(id, AttemptOutcome::Interrupted);
+            self.make_ready_with(id, update, out);
+            return;
+        }
+        let outcome = match reason {
+            AbandonReason::TimedOut => AttemptOutcome::TimedOut,
+            AbandonReason::Disconnected => AttemptOutcome::Disconnected,
+        };
+        self.record_attempt(id, outcome);
+        let error = match reason {
+            _ if !self.at_level_3() => "",
+            AbandonReason::TimedOut => "the delivery timed out",
+            AbandonReason::Disconnected => "the worker disconnected",
+        };
+        self.fail_delivery(id, Failure { delay_ms: 0, error }, update, out);
+    }
+
+    /// Returns the timer index for this tube's reservations. From feature level 3, queues have their own, because their
+    /// timeouts need the leader's confirmation.
+    pub(crate) fn deadline_index(&mut self, tube: TubeId) -> &mut BTreeSet<(Timestamp, JobId)> {
+        match self.is_level_3_queue(tube) {
+            true => &mut self.timers.delivery_timeouts,
+            false => &mut self.timers.ttr,
+        }
+    }
+
+    /// Moves deadlines to the right timer index after a tube has become a queue or the feature level has risen.
+    pub(super) fn reindex_deadlines(&mut self) {
+        for (at, job) in std::mem::take(&mut self.timers.ttr) {
+            if let Some(tube) = self.jobs.get(job).map(|job| job.tube) {
+                self.deadline_index(tube).insert((at, job));
+            }
+        }
+    }
+}

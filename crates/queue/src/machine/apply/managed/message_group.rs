@@ -1,0 +1,196 @@
+//! Message groups, which implement ordering, concurrency limits and fairness per key (design 16.4).
+//!
+//! A message group consists of a queue's messages with one key. Its ready messages are kept in `keyed_ready`, outside
+//! the tube's ready set. Only the first of them, the *head*, is also in the ready set, and only while the message group
+//! is *open*. It is open if it has fewer messages in flight than the policy allows and, if keys are ordered, none in
+//! backoff. `reserve` and pulls take the first entry of the ready set, so they need not check these rules.
+//!
+//! In a fair queue, each new head is sorted by a newly allocated order number instead of its own. That puts the key
+//! behind the other heads of the same priority, so the keys are served round-robin.
+//!
+//! Heads are updated lazily. A state change only marks the message group as changed, and [`Machine::refresh_heads`]
+//! must run before the ready set is used. It also removes message groups that have become empty.
+
+use crate::{
+    JobState, Key, TubeId,
+    machine::{
+        Machine,
+        state::{MessageGroup, ReadyKey, sizes::message_group_bytes},
+    },
+    managed::MessageGroupId,
+};
+
+impl Machine {
+    /// Returns `None` if the tube is not a managed queue.
+    pub(super) fn get_or_create_message_group(
+        &mut self,
+        tube: TubeId,
+        key: &str,
+    ) -> Option<MessageGroupId> {
+        if let Some(message_group) = self.managed(tube)?.message_group_ids.get(key) {
+            return Some(*message_group);
+        }
+        let id = MessageGroupId(self.allocate_sequence());
+        self.mark_dirty(Key::MessageGroup(id));
+        self.account_memory(0, message_group_bytes(key));
+        self.message_groups
+            .insert(id, MessageGroup::new(tube, key.to_owned(), 0));
+        self.managed_mut(tube)?
+            .message_group_ids
+            .insert(key.to_owned(), id);
+        Some(id)
+    }
+
+    /// Updates the counts for a message that enters `state` if `is_added` is set, or leaves it otherwise. The head is
+    /// updated later, by [`Self::refresh_heads`].
+    pub(crate) fn update_message_group_counts(
+        &mut self,
+        id: MessageGroupId,
+        state: JobState,
+        was_delivered: bool,
+        is_added: bool,
+    ) {
+        let Some(message_group) = self.message_groups.get_mut(&id) else {
+            return;
+        };
+        let adjust = |count: u32| match is_added {
+            true => count.saturating_add(1),
+            false => count.saturating_sub(1),
+        };
+        message_group.messages = match is_added {
+            true => message_group.messages.saturating_add(1),
+            false => message_group.messages.saturating_sub(1),
+        };
+        match state {
+            JobState::Reserved { .. } => message_group.in_flight = adjust(message_group.in_flight),
+            JobState::Delayed { .. } if was_delivered => {
+                message_group.in_backoff = adjust(message_group.in_backoff)
+            }
+            JobState::Delayed { .. } | JobState::Ready | JobState::Buried { .. } => {}
+        }
+        self.changed_message_groups.insert(id);
+    }
+
+    /// Marks all message groups of a queue as changed, because the rules that select their heads have changed.
+    pub(super) fn invalidate_all_heads(&mut self, tube: TubeId) {
+        let ids = self.managed(tube).map(|managed| {
+            managed
+                .message_group_ids
+                .values()
+                .copied()
+                .collect::<Vec<_>>()
+        });
+        self.changed_message_groups.extend(ids.unwrap_or_default());
+    }
+
+    /// Updates the heads of the changed message groups, and of the turns that messages without a key share.
+    pub(crate) fn refresh_heads(&mut self) {
+        while let Some(id) = self.changed_message_groups.pop_first() {
+            self.refresh_head(id);
+        }
+        while let Some(tube) = self.changed_shared_turns.pop_first() {
+            self.advance_shared_turn(tube);
+        }
+    }
+
+    fn refresh_head(&mut self, id: MessageGroupId) {
+        let Some(message_group) = self.message_groups.get(&id) else {
+            return;
+        };
+        let (tube, head, messages) = (
+            message_group.tube,
+            message_group.head,
+            message_group.messages,
+        );
+        let Some(managed) = self.managed(tube) else {
+            return;
+        };
+        let fair = managed.config.policy.per_key.fair;
+        let first = self.eligible_head(id);
+        let is_same = match (head, first) {
+            // The key keeps its turn as long as its head is the same message with the same priority.
+            (Some(head), Some(first)) if fair && head.order == message_group.order => {
+                (head.priority, head.job) == (first.priority, first.job)
+            }
+            (head, first) => head == first && !(fair && first.is_some()),
+        };
+        if !is_same {
+            let order = match first {
+                Some(_) if fair => self.next_order(tube),
+                _ => 0,
+            };
+            let new_head = first.map(|ready_key| match fair {
+                true => ReadyKey { order, ..ready_key },
+                false => ready_key,
+            });
+            if self
+                .message_groups
+                .get(&id)
+                .is_some_and(|message_group| message_group.order != order)
+            {
+                self.mark_dirty(Key::MessageGroup(id));
+            }
+            if let Some(message_group) = self.message_groups.get_mut(&id) {
+                message_group.order = order;
+                message_group.head = new_head;
+            }
+            self.replace_head(tube, head, new_head);
+        }
+        if messages == 0 {
+            self.mark_dirty(Key::MessageGroup(id));
+            if let Some(message_group) = self.message_groups.remove(&id)
+                && let Some(managed) = self.managed_mut(tube)
+            {
+                managed.message_group_ids.remove(&message_group.key);
+                self.account_memory(message_group_bytes(&message_group.key), 0);
+            }
+        }
+    }
+
+    /// Returns the message group's first ready message, with its own order number, or `None` if it has none or is not
+    /// open.
+    pub(crate) fn eligible_head(&self, id: MessageGroupId) -> Option<ReadyKey> {
+        let message_group = self.message_groups.get(&id)?;
+        let managed = self.managed(message_group.tube)?;
+        let per_key = managed.config.policy.per_key;
+        let in_backoff = if per_key.ordered {
+            message_group.in_backoff
+        } else {
+            0
+        };
+        if message_group.in_flight.saturating_add(in_backoff) >= per_key.in_flight_max() {
+            return None;
+        }
+        if self.is_fifo(message_group.tube) {
+            return Some(
+                self.jobs
+                    .get(managed.arrival_order.first_ready(id)?)?
+                    .ready_key(),
+            );
+        }
+        let (found, ready_key) = managed.keyed_ready.range((id, ReadyKey::FIRST)..).next()?;
+        (*found == id).then_some(*ready_key)
+    }
+
+    pub(crate) fn replace_head(
+        &mut self,
+        tube: TubeId,
+        old: Option<ReadyKey>,
+        new: Option<ReadyKey>,
+    ) {
+        let Some(tube) = self.tubes.get_mut(tube) else {
+            return;
+        };
+        let Some(managed) = &mut tube.managed else {
+            return;
+        };
+        if let Some(old) = old {
+            tube.ready.remove(&old);
+            managed.head_count = managed.head_count.saturating_sub(1);
+        }
+        if let Some(new) = new {
+            tube.ready.insert(new);
+            managed.head_count = managed.head_count.saturating_add(1);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The command `put`, and the creation of jobs.
+
+use bytes::Bytes;
+use trellis_types::{JobId, Priority, Seconds, TubeName, limits};
+
+use crate::{
+    Change, CommandReply, JobState, Key, Outcome, TubeId,
+    machine::{
+        Machine,
+        state::{Job, PackedState},
+    },
+};
+
+/// The initial values of a job that is about to be created.
+pub(crate) struct NewJob<'a> {
+    pub(crate) tube: TubeId,
+    pub(crate) priority: Priority,
+    /// Orders the job among those of equal priority. `None` puts it last, normally by using its ID.
+    pub(crate) order: Option<u64>,
+    pub(crate) state: JobState,
+    pub(crate) delay: Seconds,
+    pub(crate) ttr: Seconds,
+    pub(crate) reserves: u32,
+    pub(crate) body: &'a Bytes,
+}
+
+impl Machine {
+    /// Creates a ready or delayed job, and assigns a ready one to the first waiter. A `ttr` of 0 becomes 1 s (protocol
+    /// 5.1).
+    ///
+    /// The reply is [`CommandReply::OutOfMemory`] at a limit of the cluster or the queue, and while puts are refused
+    /// for lack of disk space (design 11). It is [`CommandReply::WrongGroup`] if this group does not accept puts to the
+    /// tube. A rejected put uses up no ID.
+    pub(super) fn put(
+        &mut self,
+        tube: &TubeName,
+        priority: Priority,
+        delay: Seconds,
+        ttr: Seconds,
+        body: &Bytes,
+        out: &mut Outcome,
+    ) -> CommandReply {
+        if self.rejects_puts_to(tube) {
+            return CommandReply::WrongGroup;
+        }
+        let body_bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
+        // Expired deduplication records use memory. Below feature level 4, only sends and pulls would remove them
+        // otherwise, and there may be none.
+        if self.is_memory_full() || !self.has_memory_for_job() {
+            self.remove_expired_dedup(4);
+        }
+        if !self.can_accept_job(body_bytes) {
+            return CommandReply::OutOfMemory;
+        }
+        let Some(tube) = self.get_or_create_tube(tube) else {
+            return CommandReply::OutOfMemory;
+        };
+        if self.check_admission(tube, body_bytes).is_err() {
+            return CommandReply::OutOfMemory;
+        }
+        let state = self.ready_or_delayed(delay.as_ms());
+        let id = self.create_job(
+            NewJob {
+                tube,
+                priority,
+                order: None,
+                state,
+                delay,
+                ttr: ttr.max(Seconds(1)),
+                reserves: 0,
+                body,
+            },
+            out,
+        );
+        CommandReply::Inserted(id)
+    }
+
+    /// Creates a job and returns its ID. The caller has already checked the limits.
+    pub(super) fn create_job(&mut self, new_job: NewJob<'_>, out: &mut Outcome) -> JobId {
+        let NewJob { tube, state, .. } = new_job;
+        let body_bytes = u32::try_from(new_job.body.len()).unwrap_or(u32::MAX);
+        let id = JobId(self.meta.next_job);
+        self.meta.next_job = id.0.saturating_add(1);
+        self.meta.total_jobs = self.meta.total_jobs.saturating_add(1);
+        self.mark_dirty(Key::Tube(tube));
+        if let Some(tube) = self.tubes.get_mut(tube) {
+            tube.total_jobs = tube.total_jobs.saturating_add(1);
+            tube.bytes = tube.bytes.saturating_add(u64::from(body_bytes));
+        }
+        self.account_memory(0, self.failure_bytes_in(tube));
+        let order = self.on_job_inserted(tube, id, new_job.order, body_bytes);
+
+        let job = Job {
+            id,
+            order,
+            tube,
+            created: self.meta.now,
+            state: PackedState::from_state(state),
+            priority: new_job.priority,
+            delay: new_job.delay,
+            ttr: new_job.ttr,
+            reserves: new_job.reserves,
+            timeouts: 0,
+            releases: 0,
+            buries: 0,
+            kicks: 0,
+            body_bytes,
+            body_crc: crc32c::crc32c(new_job.body),
+        };
+        self.insert_job(job, state);
+        // Copy the body. A slice would keep the entry's whole buffer in memory for as long as the body is cached.
+        out.changes.push(Change::Body {
+            job: id,
+            body: Bytes::copy_from_slice(new_job.body),
+        });
+        if state == JobState::Ready {
+            self.dispatch(tube, out);
+        }
+        id
+    }
+
+    /// Returns the state of a job that is put or released now with this delay.
+    pub(super) fn ready_or_delayed(&self, delay_ms: u64) -> JobState {
+        match delay_ms {
+            0 => JobState::Ready,
+            delay => JobState::Delayed {
+                until: self.meta.now.after_ms(delay),
+            },
+        }
+    }
+
+    pub(super) fn can_accept_job(&self, body_bytes: u32) -> bool {
+        let bytes = self.counts.job_bytes.saturating_add(u64::from(body_bytes));
+        !self.meta.puts_refused
+            // The sequence bits wrap to 0 once this group has used up its IDs.
+            && self.meta.next_job & limits::JOB_ID_MAX != 0
+            && self.jobs.len() < self.meta.jobs_max
+            && self.has_memory_for_job()
+            && bytes <= self.meta.job_bytes_max
+    }
+}

@@ -1,0 +1,73 @@
+//! Finds the limit that prevents a queue from delivering its ready messages, for status reports.
+
+use trellis_types::{Timestamp, TubeName};
+
+use crate::{
+    machine::{
+        Machine,
+        state::{ManagedQueue, ReadyKey},
+    },
+    managed::{DeliveryBlocker, MessageGroupId, Phase, QueueActivity},
+};
+
+/// The search for a blocking message examines at most this many keys, and this many messages of one key.
+const EXAMINED_MAX: usize = 100;
+
+impl Machine {
+    /// Returns the delivery status of a queue or plain tube, or `None` if it does not exist.
+    pub fn activity(&self, name: &TubeName, now: Timestamp) -> Option<QueueActivity> {
+        let tube = self.tube_by_name(name)?;
+        let managed = tube.managed.as_deref().filter(|_| tube.ready_count() > 0);
+        let blocker = managed.and_then(|managed| {
+            let policy = &managed.config.policy;
+            let concurrency = policy
+                .concurrency
+                .filter(|limit| tube.reserved >= u64::from(*limit));
+            let rate = policy
+                .rate
+                .filter(|_| managed.counters.token_bucket.empty_until != Timestamp(0));
+            (concurrency.map(DeliveryBlocker::Concurrency))
+                .or(rate.map(DeliveryBlocker::Rate))
+                .or_else(|| tube.ready.is_empty().then(|| self.blocked_key(managed))?)
+        });
+        Some(QueueActivity {
+            queue: self.queue(name, now)?,
+            blocker,
+            send_error: tube.managed.as_ref().and_then(|_| self.send_error(name, 1)),
+            last_reserved: tube.last_reserved.0,
+            ready_dead_letters: self.dead_letter_counts(name).ready,
+        })
+    }
+
+    /// Finds a key whose ready messages are blocked by another message. A key that waits for a retry is preferred to
+    /// one that waits for a worker, because it is more likely to be a problem.
+    fn blocked_key(&self, managed: &ManagedQueue) -> Option<DeliveryBlocker> {
+        let first_from = |id: u64| {
+            Some(
+                managed
+                    .keyed_ready
+                    .range((MessageGroupId(id), ReadyKey::FIRST)..)
+                    .next()?
+                    .0,
+            )
+        };
+        let ids = std::iter::successors(first_from(0), |id| first_from(id.0.checked_add(1)?));
+        let message_groups = ids
+            .take(EXAMINED_MAX)
+            .filter_map(|id| Some((id, self.message_groups.get(&id)?)));
+        let is_ordered = managed.config.policy.per_key.ordered;
+        let (id, message_group) = message_groups
+            .min_by_key(|(_, message_group)| !is_ordered || message_group.in_backoff == 0)?;
+        let not_ready = managed.arrival_order.not_ready(id).take(EXAMINED_MAX);
+        let blocked_by = not_ready
+            .filter_map(|job| self.message(job))
+            .find(|message| {
+                message.phase == Phase::InFlight
+                    || (is_ordered && message.phase == Phase::Delayed && message.attempt > 0)
+            });
+        Some(DeliveryBlocker::Key {
+            key: message_group.key.clone(),
+            blocked_by: blocked_by.map(Box::new),
+        })
+    }
+}

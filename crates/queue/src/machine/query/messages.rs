@@ -1,0 +1,311 @@
+//! Queries about single messages, and paged listings of messages and keys. Most also accept a plain tube, and present
+//! its jobs as messages.
+
+use std::ops::Bound;
+
+use trellis_types::{JobId, Priority, Timestamp, TubeName};
+
+use crate::{
+    MessageCursor, MessageViewPage, TubeId,
+    machine::{
+        Machine,
+        state::{PackedState, ReadyKey},
+    },
+    managed::{KeyView, MessageGroupId, MessageView, Phase},
+};
+
+/// A listing of keys counts at most this many ready messages per key. A count of this value means "at least this many".
+const READY_PER_KEY_COUNT_MAX: usize = 1_000;
+
+impl Machine {
+    /// Returns the state of a message, or of a job in a plain tube.
+    pub fn message(&self, id: JobId) -> Option<MessageView> {
+        let job = self.jobs.get(id)?;
+        let reservation = self.reservations.get(&id);
+        let attributes = self.attributes.get(&id).map(|boxed| &**boxed);
+        let message_group =
+            attributes.and_then(|attributes| self.message_groups.get(&attributes.message_group?));
+        let is_dead_letter = attributes.is_some_and(|attributes| attributes.dead_letter.is_some());
+        let (phase, until) = match job.state {
+            PackedState::Ready => (Phase::Ready, None),
+            PackedState::Delayed(until) => (Phase::Delayed, Some(until)),
+            PackedState::Reserved => (
+                Phase::InFlight,
+                reservation.map(|reservation| reservation.deadline),
+            ),
+            PackedState::Buried(_) => (Phase::Dead, None),
+        };
+        Some(MessageView {
+            job: id,
+            queue: self.tubes.get(job.tube)?.name.clone(),
+            phase,
+            created: job.created,
+            until,
+            holder: reservation.map(|reservation| reservation.holder),
+            worker: reservation.and_then(|_| self.worker_of(id).cloned()),
+            reserved_at: reservation
+                .map(|reservation| reservation.reserved_at)
+                .filter(|since| since.0 > 0),
+            priority: job.priority,
+            timeout: self.ttr_of(job),
+            attempt: job.reserves,
+            failures: attributes.map_or(0, |attributes| attributes.failures),
+            error: attributes.map_or_else(String::new, |attributes| attributes.error.clone()),
+            key: message_group.map(|message_group| message_group.key.clone()),
+            labels: attributes.map_or_else(Vec::new, |attributes| attributes.labels.clone()),
+            dead_letter: attributes
+                .filter(|_| is_dead_letter)
+                .and_then(|attributes| attributes.dead_letter.clone()),
+            body_bytes: job.body_bytes,
+            trailer_bytes: self.trailer_bytes(id),
+            first_delivered: attributes
+                .map(|entry| entry.first_delivered)
+                .filter(|at| at.0 > 0),
+        })
+    }
+
+    /// Lists the messages of a queue, or the jobs of a plain tube, that are in `phase`, starting at `cursor`.
+    ///
+    /// Ready messages without a key come first, by priority and order, followed by those of each message group. Delayed
+    /// messages are sorted by due time, messages in flight by ID, and buried ones by time of burial. One call examines
+    /// at most `examine_max` entries, and returns at most `limit` messages that pass `filter`.
+    ///
+    /// `Phase::Dead` lists only the messages that are buried here. [`Self::dead_letters`] lists those that moved to
+    /// another queue.
+    pub fn messages(
+        &self,
+        name: &TubeName,
+        phase: Phase,
+        cursor: Option<MessageCursor>,
+        limit: usize,
+        examine_max: usize,
+        filter: impl Fn(&MessageView) -> bool,
+    ) -> Option<MessageViewPage> {
+        let id = *self.tube_ids.get(name)?;
+        let tube = self.tubes.get(id)?;
+        let from = cursor.unwrap_or_default();
+        Some(match phase {
+            Phase::Ready => self.list_ready(id, from, limit, examine_max, filter),
+            Phase::Delayed => {
+                let start = (Timestamp(from.primary), JobId(from.job));
+                let entries = tube.delayed.range(start..).map(|(until, job)| {
+                    let cursor = MessageCursor {
+                        primary: until.0,
+                        job: job.0,
+                        ..MessageCursor::default()
+                    };
+                    (cursor, Some(*job))
+                });
+                self.collect_page(entries, limit, examine_max, filter)
+            }
+            Phase::InFlight => {
+                let reservations = self.reservations.range(JobId(from.job)..);
+                let entries = reservations.map(|(job, _)| {
+                    let cursor = MessageCursor {
+                        job: job.0,
+                        ..MessageCursor::default()
+                    };
+                    (cursor, Some(*job))
+                });
+                let in_queue = |view: &MessageView| view.queue == *name && filter(view);
+                self.collect_page(entries, limit, examine_max, in_queue)
+            }
+            Phase::Dead => {
+                let entries = tube.buried.range(from.primary..).map(|(sequence, job)| {
+                    let cursor = MessageCursor {
+                        primary: *sequence,
+                        job: job.0,
+                        ..MessageCursor::default()
+                    };
+                    (cursor, Some(*job))
+                });
+                self.collect_page(entries, limit, examine_max, filter)
+            }
+        })
+    }
+
+    /// Lists a queue's keyed messages, key by key in order of arrival, optionally only those in `phase`. The limits
+    /// work as in [`Self::messages`].
+    pub fn keyed_messages(
+        &self,
+        name: &TubeName,
+        phase: Option<Phase>,
+        cursor: Option<MessageCursor>,
+        limit: usize,
+        examine_max: usize,
+        filter: impl Fn(&MessageView) -> bool,
+    ) -> Option<MessageViewPage> {
+        let managed = self.managed(self.queue_named(name)?)?;
+        let from = cursor.unwrap_or_default();
+        let start = (
+            MessageGroupId(from.message_group),
+            from.secondary,
+            JobId(from.job),
+        );
+        let entries = managed
+            .arrival_order
+            .starting_at(start, phase.is_none_or(|phase| phase == Phase::Ready))
+            .map(|(message_group, order, job)| {
+                let cursor = MessageCursor {
+                    message_group: message_group.0,
+                    primary: 0,
+                    secondary: *order,
+                    job: job.0,
+                };
+                (cursor, Some(*job))
+            });
+        Some(self.collect_page(entries, limit, examine_max, |view| {
+            phase.is_none_or(|phase| phase == view.phase) && filter(view)
+        }))
+    }
+
+    /// Returns the reserved jobs in order of ID, starting at `from`. Each comes with its tube and the start of its
+    /// reservation, which is 0 if unknown.
+    pub fn reserved_jobs(
+        &self,
+        from: JobId,
+    ) -> impl Iterator<Item = (JobId, &TubeName, Timestamp)> + '_ {
+        self.reservations
+            .range(from..)
+            .filter_map(|(id, reservation)| {
+                let tube = self.tubes.get(self.jobs.get(*id)?.tube)?;
+                Some((*id, &tube.name, reservation.reserved_at))
+            })
+    }
+
+    /// Lists the ready messages without a key, and then those of each message group.
+    fn list_ready(
+        &self,
+        tube: TubeId,
+        from: MessageCursor,
+        limit: usize,
+        examine_max: usize,
+        filter: impl Fn(&MessageView) -> bool,
+    ) -> MessageViewPage {
+        let ready_key_at = |priority: u64, order, job| ReadyKey {
+            priority: Priority(u32::try_from(priority).unwrap_or(u32::MAX)),
+            order,
+            job: JobId(job),
+        };
+        let Some(state) = self.tubes.get(tube) else {
+            return MessageViewPage {
+                messages: Vec::new(),
+                next: None,
+                examined: 0,
+            };
+        };
+        let message_group = from.message_group;
+        let start = ready_key_at(from.primary, from.secondary, from.job);
+        let cursor_of = |message_group: u64, ready_key: &ReadyKey| MessageCursor {
+            message_group,
+            primary: u64::from(ready_key.priority.0),
+            secondary: ready_key.order,
+            job: ready_key.job.0,
+        };
+        // The ready set also contains the heads of message groups, which are listed later. Skipping one takes time, so
+        // it counts as examined.
+        let unkeyed = state.ready.range(start..).map(|ready_key| {
+            let job = self
+                .message_group_of(ready_key.job)
+                .is_none()
+                .then_some(ready_key.job);
+            (cursor_of(0, ready_key), job)
+        });
+        let head_count = state
+            .managed
+            .as_ref()
+            .map_or(0, |managed| managed.head_count);
+        let has_unkeyed = message_group == 0 && state.ready.len() > head_count;
+        let unkeyed = has_unkeyed.then_some(unkeyed).into_iter().flatten();
+        let keyed = state.managed.iter().flat_map(|managed| {
+            managed
+                .keyed_ready
+                .range((MessageGroupId(message_group), start)..)
+        });
+        let keyed = keyed.map(|(message_group, ready_key)| {
+            (cursor_of(message_group.0, ready_key), Some(ready_key.job))
+        });
+        self.collect_page(unkeyed.chain(keyed), limit, examine_max, filter)
+    }
+
+    /// Builds a page from `entries`. An entry without a job ID is skipped, but counts toward `examine_max`.
+    pub(super) fn collect_page(
+        &self,
+        entries: impl Iterator<Item = (MessageCursor, Option<JobId>)>,
+        limit: usize,
+        examine_max: usize,
+        filter: impl Fn(&MessageView) -> bool,
+    ) -> MessageViewPage {
+        let mut page = MessageViewPage {
+            messages: Vec::new(),
+            next: None,
+            examined: 0,
+        };
+        for (cursor, job) in entries {
+            if page.messages.len() >= limit || page.examined >= examine_max {
+                page.next = Some(cursor);
+                return page;
+            }
+            page.examined = page.examined.saturating_add(1);
+            page.messages
+                .extend(job.and_then(|job| self.message(job)).filter(&filter));
+        }
+        page
+    }
+
+    /// Lists up to `limit` keys that have messages, in sorted order, starting after the key `after`. An empty `after`
+    /// starts at the first key.
+    pub fn keys(&self, name: &TubeName, after: &str, limit: usize) -> Option<Vec<KeyView>> {
+        let managed = self.managed(*self.tube_ids.get(name)?)?;
+        let from = match after {
+            "" => Bound::Unbounded,
+            after => Bound::Excluded(after),
+        };
+        let message_groups = managed
+            .message_group_ids
+            .range::<str, _>((from, Bound::Unbounded));
+        let view = |(key, id): (&String, &MessageGroupId)| {
+            let message_group = self.message_groups.get(id)?;
+            let lowest = ReadyKey {
+                priority: Priority(0),
+                order: 0,
+                job: JobId(0),
+            };
+            let waiting = managed
+                .keyed_ready
+                .range((*id, lowest)..)
+                .take_while(|(found, _)| found == id)
+                .take(READY_PER_KEY_COUNT_MAX)
+                .count();
+            Some(KeyView {
+                key: key.clone(),
+                waiting: u64::try_from(waiting).unwrap_or(u64::MAX),
+                in_flight: u64::from(message_group.in_flight),
+                blocked: waiting > 0 && message_group.head.is_none(),
+            })
+        };
+        Some(message_groups.take(limit).filter_map(view).collect())
+    }
+
+    /// Returns a queue's ready messages with their delivery counts. If keys are ordered, the messages behind the head
+    /// of a key, and those of a blocked key, are left out. A head may appear twice.
+    pub fn delivery_candidates(
+        &self,
+        name: &TubeName,
+    ) -> impl DoubleEndedIterator<Item = (JobId, u32)> {
+        let tube = self.tube_by_name(name);
+        let ready_set = tube.into_iter().flat_map(|tube| &tube.ready);
+        let managed = tube.and_then(|tube| tube.managed.as_ref());
+        let keyed =
+            managed
+                .into_iter()
+                .flat_map(|managed| match managed.config.policy.per_key.ordered {
+                    true => managed
+                        .keyed_ready
+                        .range(..(MessageGroupId(1), ReadyKey::FIRST)),
+                    false => managed.keyed_ready.range(..),
+                });
+        let all = ready_set.chain(keyed.map(|(_, ready_key)| ready_key));
+        all.filter_map(|ready_key| Some((ready_key.job, self.jobs.get(ready_key.job)?.reserves)))
+    }
+}

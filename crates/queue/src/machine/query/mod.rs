@@ -1,0 +1,245 @@
+//! Read-only queries, which never enter the log (design 8; protocol 5.10, 5.14, 5.15 and 7).
+//!
+//! The state machine's time advances only with entries. Queries that report ages or remaining times therefore take the
+//! caller's estimate of cluster time as `now`.
+
+mod activity;
+mod dead_letters;
+mod history;
+mod messages;
+mod queues;
+mod routing;
+mod workers;
+
+use trellis_types::{
+    IncarnationId, JobId, NodeId, Priority, SessionId, Timestamp, TubeName, limits,
+};
+
+use super::{Machine, state::PackedState};
+use crate::{IncarnationView, JobView, ServerView, TubeView};
+
+/// The number of distinct priorities that [`Machine::oldest_ready`] examines.
+const PRIORITIES_SCANNED_MAX: usize = 32;
+
+impl Machine {
+    /// Returns the cluster time of the last applied entry.
+    pub fn now(&self) -> Timestamp {
+        self.meta.now
+    }
+
+    /// Returns the data of `stats-job`, or `None` if the job does not exist.
+    pub fn job(&self, id: JobId, now: Timestamp) -> Option<JobView> {
+        let job = self.jobs.get(id)?;
+        let reservation = self.reservations.get(&id);
+        let (state, end) = match job.state {
+            PackedState::Ready => ("ready", None),
+            PackedState::Delayed(until) => ("delayed", Some(until)),
+            PackedState::Reserved => (
+                "reserved",
+                reservation.map(|reservation| reservation.deadline),
+            ),
+            PackedState::Buried(_) => ("buried", None),
+        };
+        Some(JobView {
+            id,
+            tube: self.tubes.get(job.tube)?.name.clone(),
+            state,
+            holder: reservation.map(|reservation| reservation.holder),
+            priority: job.priority,
+            age_seconds: now.seconds_since(job.created),
+            delay: job.delay,
+            ttr: self.ttr_of(job),
+            time_left_seconds: end.map_or(0, |end| end.seconds_since(now)),
+            reserves: job
+                .reserves
+                .saturating_sub(self.undelivered.get(&id).copied().unwrap_or_default()),
+            timeouts: job.timeouts,
+            releases: job.releases,
+            buries: job.buries,
+            kicks: job.kicks,
+            body_bytes: job.body_bytes,
+            body_crc: job.body_crc,
+        })
+    }
+
+    /// Returns the replicated part of `stats-tube`, or `None` if the tube does not exist.
+    pub fn tube(&self, name: &TubeName, now: Timestamp) -> Option<TubeView> {
+        let tube = self.tube_by_name(name)?;
+        Some(TubeView {
+            name: tube.name.clone(),
+            urgent: tube.urgent,
+            ready: tube.ready_count(),
+            reserved: tube.reserved,
+            delayed: count(tube.delayed.len()),
+            buried: count(tube.buried.len()),
+            total_jobs: tube.total_jobs,
+            waiting: self
+                .incarnations
+                .values()
+                .filter_map(|state| state.wait_queues.get(name))
+                .fold(0, |sum, wait_queue| {
+                    sum.saturating_add(count(wait_queue.len()))
+                }),
+            deletes: tube.deletes,
+            pauses: tube.pauses,
+            pause: tube.pause,
+            pause_left_seconds: if tube.is_paused() {
+                tube.pause_until.seconds_since(now)
+            } else {
+                0
+            },
+        })
+    }
+
+    /// Returns the replicated part of `stats`.
+    pub fn server(&self) -> ServerView {
+        ServerView {
+            urgent: self.counts.urgent,
+            ready: self.counts.ready,
+            reserved: count(self.reservations.len()),
+            delayed: count(self.timers.delayed.len()),
+            buried: self.counts.buried,
+            job_bytes: self.counts.job_bytes,
+            job_timeouts: self.meta.job_timeouts,
+            total_jobs: self.meta.total_jobs,
+            tubes: count(self.tubes.len()),
+            waiting: self.counts.waiting,
+            puts_refused: self.meta.puts_refused,
+            feature_level: self.meta.feature_level,
+        }
+    }
+
+    /// Returns the feature level, which selects the behavior of `apply`. It is 0 until the first leader sets it.
+    pub fn feature_level(&self) -> u32 {
+        self.meta.feature_level
+    }
+
+    pub fn next_job_id(&self) -> JobId {
+        JobId(self.meta.next_job)
+    }
+
+    /// Returns the sequence number that the next reservation, blocked reserve or buried job will get.
+    pub fn next_sequence(&self) -> u64 {
+        self.meta.next_sequence
+    }
+
+    /// Returns the names of all tubes, in order of creation.
+    pub fn tubes(&self) -> impl Iterator<Item = &TubeName> + '_ {
+        self.tubes.values().map(|tube| &tube.name)
+    }
+
+    /// Estimates the creation time of the tube's oldest ready job.
+    ///
+    /// It examines only the first job of up to [`PRIORITIES_SCANNED_MAX`] priorities and of a sample of message groups.
+    /// That is usually exact, because jobs of equal priority are sorted by age, even after a release.
+    pub fn oldest_ready(&self, tube: &TubeName) -> Option<Timestamp> {
+        let tube = self.tube_by_name(tube)?;
+        let heads = tube.priority_heads().take(PRIORITIES_SCANNED_MAX);
+        let created = |job| self.jobs.get(job).map(|job| job.created);
+        heads
+            .chain(self.sample_first_per_key(tube))
+            .filter_map(created)
+            .min()
+    }
+
+    /// Returns the tube's first ready job by (priority, order), even if the tube is paused. If all ready messages wait
+    /// in their message groups, returns one of those.
+    pub fn peek_ready(&self, tube: &TubeName) -> Option<JobId> {
+        let tube = self.tube_by_name(tube)?;
+        let first_in_message_group = || Some(tube.managed.as_ref()?.keyed_ready.first()?.1);
+        let first = tube.ready.first().copied().or_else(first_in_message_group);
+        first.map(|key| key.job)
+    }
+
+    /// Returns the tube's delayed job that becomes ready first.
+    pub fn peek_delayed(&self, tube: &TubeName) -> Option<JobId> {
+        self.tube_by_name(tube)?
+            .delayed
+            .first()
+            .map(|(_, job)| *job)
+    }
+
+    /// Returns the tube's job that has been buried longest.
+    pub fn peek_buried(&self, tube: &TubeName) -> Option<JobId> {
+        self.tube_by_name(tube)?
+            .buried
+            .first_key_value()
+            .map(|(_, job)| *job)
+    }
+
+    /// Returns whether a reserve on `tubes` would get a job now. A paused tube provides none.
+    pub fn would_reserve(&self, tubes: &[TubeName]) -> bool {
+        tubes
+            .iter()
+            .filter_map(|name| self.tube_by_name(name))
+            .any(|tube| self.next_to_deliver(tube).is_some())
+    }
+
+    /// Returns the priority and creation time of the job that a reserve on `tubes` would get now.
+    pub fn best_ready(&self, tubes: &[TubeName]) -> Option<(Priority, Timestamp)> {
+        let job = self.jobs.get(self.best_job(tubes)?)?;
+        Some((job.priority, job.created))
+    }
+
+    /// Returns the tube's ready jobs in delivery order, or nothing if the tube cannot deliver now.
+    pub fn deliverable_jobs(&self, tube: &TubeName) -> impl Iterator<Item = JobId> + '_ {
+        let tube = self.tube_by_name(tube);
+        let tube = tube.filter(|tube| self.next_to_deliver(tube).is_some());
+        tube.into_iter()
+            .flat_map(|tube| tube.ready.iter().map(|key| key.job))
+    }
+
+    /// Returns when a blocked reserve of the session gets `DEADLINE_SOON`, or `None` if the session has no
+    /// reservations.
+    pub fn deadline_soon_at(&self, session: SessionId) -> Option<Timestamp> {
+        let (deadline, _) = self.session(session)?.deadlines.first()?;
+        Some(deadline.before_ms(limits::SAFETY_MARGIN_MS))
+    }
+
+    pub fn has_reservations(&self, session: SessionId) -> bool {
+        self.session(session)
+            .is_some_and(|session| !session.reservations.is_empty())
+    }
+
+    /// Returns whether the session has a blocked reserve or pull.
+    pub fn is_waiting(&self, session: SessionId) -> bool {
+        self.is_blocked(session)
+    }
+
+    /// Returns whether the log has recorded that sessions of `incarnation` use or watch `tube`.
+    pub fn has_reference(&self, incarnation: IncarnationId, tube: &TubeName) -> bool {
+        self.tube_by_name(tube)
+            .is_some_and(|tube| tube.references.binary_search(&incarnation).is_ok())
+    }
+
+    /// Returns the state of the node's latest incarnation, or `None` if it has never opened one.
+    pub fn incarnation(&self, node: NodeId) -> Option<IncarnationView> {
+        let row = self.incarnation_row(node)?;
+        Some(IncarnationView {
+            node,
+            highest_epoch: row.highest_epoch,
+            open: row.open.then_some(IncarnationId {
+                node,
+                epoch: row.highest_epoch,
+            }),
+            last_seq: row.last_seq,
+            suspended: row.suspended,
+        })
+    }
+
+    /// Returns the latest incarnation of every node that has opened one, sorted by node ID.
+    pub fn incarnations(&self) -> impl Iterator<Item = IncarnationView> + '_ {
+        self.highest_epochs
+            .keys()
+            .filter_map(|node| self.incarnation(*node))
+    }
+
+    /// Returns whether the node was permanently removed from the cluster.
+    pub fn is_retired(&self, node: NodeId) -> bool {
+        self.meta.retired.binary_search(&node).is_ok()
+    }
+}
+
+fn count(len: usize) -> u64 {
+    u64::try_from(len).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,126 @@
+//! Queries about queues and documents. Several of them also accept a plain tube.
+
+use bytes::Bytes;
+use trellis_types::{Timestamp, TubeName};
+
+use crate::{
+    TubeId,
+    machine::Machine,
+    managed::{
+        Cutoff, Document, DocumentKind, ManagedView, QueueConfig, QueueView, Resolution,
+        TimeSeries, Totals,
+    },
+};
+
+impl Machine {
+    /// Returns the settings and counts of a queue or plain tube, or `None` if it does not exist.
+    pub fn queue(&self, name: &TubeName, now: Timestamp) -> Option<QueueView> {
+        let id = *self.tube_ids.get(name)?;
+        let tube = self.tubes.get(id)?;
+        let tube_view = self.tube(name, now)?;
+        Some(QueueView {
+            name: name.clone(),
+            managed: tube.managed.as_ref().map(|managed| ManagedView {
+                version: managed.config.version,
+                policy: managed.config.policy.clone(),
+                annotations: managed.config.annotations.clone(),
+                totals: managed.counters.totals,
+                operations_today: self.operations_today(id, now),
+                dead_letter_sources: managed.dead_letter_sources,
+                deleting: managed.config.deleting,
+            }),
+            ready: tube_view.ready,
+            delayed: tube_view.delayed,
+            in_flight: tube_view.reserved,
+            buried: tube_view.buried,
+            bytes: tube.bytes,
+            oldest: self.oldest_ready(name),
+            waiting: tube_view.waiting,
+            paused: tube.is_paused().then_some(tube_view.pause_left_seconds),
+        })
+    }
+
+    /// Returns the ID of a queue or plain tube.
+    pub fn tube_id(&self, name: &TubeName) -> Option<TubeId> {
+        self.tube_ids.get(name).copied()
+    }
+
+    /// Returns `None` if the tube does not exist or is a plain tube.
+    pub fn queue_name(&self, tube: TubeId) -> Option<&TubeName> {
+        let tube = self.tubes.get(tube)?;
+        tube.managed.as_ref().map(|_| &tube.name)
+    }
+
+    /// Returns whether a managed queue has this name. A plain tube does not count.
+    pub fn is_queue(&self, name: &TubeName) -> bool {
+        self.queue_named(name).is_some()
+    }
+
+    /// Returns all queues, in the order in which their tubes were created.
+    pub fn queues(&self) -> impl Iterator<Item = (&TubeName, &QueueConfig)> + '_ {
+        let tubes = self.tubes.values();
+        tubes.filter_map(|tube| Some((&tube.name, &tube.managed.as_ref()?.config)))
+    }
+
+    /// Returns the queues that [may have a consumer](QueueConfig::may_have_consumer).
+    pub fn queues_with_consumers(&self) -> impl Iterator<Item = (&TubeName, &QueueConfig)> + '_ {
+        self.queues_with_consumers.iter().filter_map(|id| {
+            let tube = self.tubes.get(*id)?;
+            Some((&tube.name, &tube.managed.as_ref()?.config))
+        })
+    }
+
+    /// Returns the configuration and totals of a queue.
+    pub fn settings(&self, name: &TubeName) -> Option<(&QueueConfig, &Totals)> {
+        let managed = self.managed(*self.tube_ids.get(name)?)?;
+        Some((&managed.config, &managed.counters.totals))
+    }
+
+    /// See [`QueueConfig::annotations`].
+    pub fn annotations(&self, name: &TubeName) -> Option<&Bytes> {
+        let tube = self.queue_named(name)?;
+        Some(&self.managed(tube)?.config.annotations)
+    }
+
+    /// Returns a queue's statistics over time at the given resolution.
+    pub fn time_series(&self, name: &TubeName, resolution: Resolution) -> Option<&TimeSeries> {
+        let tube = *self.tube_ids.get(name)?;
+        Some(self.managed(tube)?.stats.series(resolution))
+    }
+
+    /// Counts a queue's failed deliveries in the current minute and the 59 before it. Returns `None` if there is no
+    /// such queue.
+    pub fn failures_last_hour(&self, name: &TubeName, now: Timestamp) -> Option<u64> {
+        let managed = self.managed(*self.tube_ids.get(name)?)?;
+        let series = managed.stats.series(Resolution::Minute);
+        let first_bucket = Resolution::Minute.bucket_at(now).saturating_sub(59);
+        let closed = series
+            .closed
+            .iter()
+            .filter(|bucket| bucket.number >= first_bucket);
+        let current = managed.counters.totals.since(&series.totals_at_start);
+        let current = Some(current.failed).filter(|_| series.current_bucket >= first_bucket);
+        let all = closed.map(|bucket| bucket.totals.failed).chain(current);
+        Some(all.fold(0, u64::saturating_add))
+    }
+
+    /// Returns the cutoff for a selection of messages that is made now.
+    pub fn cutoff(&self) -> Cutoff {
+        Cutoff {
+            next_job: self.meta.next_job,
+            next_sequence: self.meta.next_sequence,
+        }
+    }
+
+    pub fn document(&self, kind: DocumentKind, name: &str) -> Option<&Document> {
+        self.documents.get(self.documents.find(kind, name)?)
+    }
+
+    /// Returns all documents of a kind, oldest first.
+    pub fn documents(&self, kind: DocumentKind) -> impl Iterator<Item = &Document> + '_ {
+        self.documents
+            .iter()
+            .map(|(_, document)| document)
+            .filter(move |document| document.kind == kind)
+    }
+}

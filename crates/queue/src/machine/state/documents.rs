@@ -1,0 +1,42 @@
+//! The table of documents (design 16.6).
+
+use std::collections::BTreeMap;
+
+use crate::managed::{Document, DocumentId, DocumentKind};
+
+/// All documents, indexed by ID and by kind and name.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct DocumentTable {
+    by_id: BTreeMap<DocumentId, Document>,
+    by_name: BTreeMap<(DocumentKind, String), DocumentId>,
+}
+
+impl DocumentTable {
+    pub(crate) fn get(&self, id: DocumentId) -> Option<&Document> {
+        self.by_id.get(&id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (DocumentId, &Document)> {
+        self.by_id.iter().map(|(id, document)| (*id, document))
+    }
+
+    pub(crate) fn find(&self, kind: DocumentKind, name: &str) -> Option<DocumentId> {
+        self.by_name.get(&(kind, name.to_owned())).copied()
+    }
+
+    /// Returns false if the ID, or the name within its kind, was already in use.
+    pub(crate) fn insert(&mut self, id: DocumentId, document: Document) -> bool {
+        let name = (document.kind, document.name.clone());
+        self.by_name.insert(name, id).is_none() && self.by_id.insert(id, document).is_none()
+    }
+
+    pub(crate) fn remove(&mut self, id: DocumentId) {
+        if let Some(document) = self.by_id.remove(&id) {
+            self.by_name.remove(&(document.kind, document.name));
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+}

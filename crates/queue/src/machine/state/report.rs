@@ -1,0 +1,17 @@
+//! The history records and metrics that accumulate while one entry is applied.
+
+use crate::{
+    Timing, TubeId,
+    managed::{HistoryRecord, Totals},
+};
+
+/// The history records and metrics of the entry that is being applied. Empty between entries.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct EntryReport {
+    pub(crate) records: Vec<(TubeId, HistoryRecord)>,
+    pub(crate) timings: Vec<Timing>,
+    /// What the entry has added to the totals of all queues.
+    pub(crate) totals: Totals,
+    /// The number of deliveries that a cluster fault has interrupted.
+    pub(crate) excused_deliveries: u64,
+}

@@ -1,0 +1,262 @@
+//! The in-memory form of a tube.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trellis_types::{IncarnationId, JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
+
+use super::{jobs::ReadyKey, message_groups::UNKEYED, queue::ManagedQueue};
+use crate::{JobState, TubeId, TubeRow, managed::MessageGroupId};
+
+/// A placeholder reference that keeps a paused tube after the cluster has ended its clients' sessions. It is removed
+/// when the pause ends.
+pub(crate) const KEPT_FOR_PAUSE: IncarnationId = SessionId::ORPHAN.incarnation;
+
+/// A tube, with an index of its jobs for each state except reserved.
+///
+/// Its waiters are not stored here but in the incarnations, by name, because a blocked reserve can outlive the tube.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Tube {
+    pub(crate) name: TubeName,
+    /// The incarnations that keep the tube in existence, in ascending order; see [`TubeRow::references`].
+    pub(crate) references: Vec<IncarnationId>,
+    /// The length of the current pause, or 0 if the tube is not paused.
+    pub(crate) pause: Seconds,
+    pub(crate) pause_until: Timestamp,
+    pub(crate) total_jobs: u64,
+    pub(crate) deletes: u64,
+    pub(crate) pauses: u64,
+    /// The ready jobs in delivery order. Of the ready messages in a message group, at most the head is here.
+    pub(crate) ready: BTreeSet<ReadyKey>,
+    pub(crate) urgent: u64,
+    pub(crate) delayed: BTreeSet<(Timestamp, JobId)>,
+    /// The number of reserved jobs.
+    pub(crate) reserved: u64,
+    /// The buried jobs by sequence number, and thus in the order in which they were buried.
+    pub(crate) buried: BTreeMap<u64, JobId>,
+    /// The total size of the bodies of the tube's jobs.
+    pub(crate) bytes: u64,
+    /// The additional state of a managed queue, or `None` for a plain tube.
+    pub(crate) managed: Option<Box<ManagedQueue>>,
+    pub(crate) last_reserved: LastReserved,
+}
+
+/// When this process last applied a reservation in a tube. It is not replicated state: it is neither stored nor
+/// compared, so `apply` must not read it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LastReserved(pub(crate) Timestamp);
+
+impl PartialEq for LastReserved {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Tube {
+    pub(crate) fn new(name: TubeName) -> Self {
+        Self {
+            name,
+            references: Vec::new(),
+            pause: Seconds(0),
+            pause_until: Timestamp(0),
+            total_jobs: 0,
+            deletes: 0,
+            pauses: 0,
+            ready: BTreeSet::new(),
+            urgent: 0,
+            delayed: BTreeSet::new(),
+            reserved: 0,
+            buried: BTreeMap::new(),
+            bytes: 0,
+            managed: None,
+            last_reserved: LastReserved::default(),
+        }
+    }
+
+    pub(crate) fn from_row(row: TubeRow) -> Self {
+        Self {
+            references: row.references,
+            pause: row.pause,
+            pause_until: row.pause_until,
+            total_jobs: row.total_jobs,
+            deletes: row.deletes,
+            pauses: row.pauses,
+            ..Self::new(row.name)
+        }
+    }
+
+    pub(crate) fn row(&self, id: TubeId) -> TubeRow {
+        TubeRow {
+            id,
+            name: self.name.clone(),
+            references: self.references.clone(),
+            pause: self.pause,
+            pause_until: self.pause_until,
+            total_jobs: self.total_jobs,
+            deletes: self.deletes,
+            pauses: self.pauses,
+        }
+    }
+
+    /// Records that sessions of `incarnation` use or watch the tube.
+    pub(crate) fn add_reference(&mut self, incarnation: IncarnationId) {
+        if let Err(index) = self.references.binary_search(&incarnation) {
+            self.references.insert(index, incarnation);
+        }
+    }
+
+    pub(crate) fn remove_reference(&mut self, incarnation: IncarnationId) {
+        if let Ok(index) = self.references.binary_search(&incarnation) {
+            self.references.remove(index);
+        }
+    }
+
+    /// A pause lasts until its timer fires, even if `pause_until` has passed.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.pause != Seconds(0)
+    }
+
+    /// Returns the first ready job, unless the tube is paused or its queue cannot deliver now.
+    /// [`Machine::next_to_deliver`](crate::Machine::next_to_deliver) also checks the job's retention period.
+    pub(crate) fn first_deliverable(&self) -> Option<ReadyKey> {
+        let is_delivery_blocked =
+            |managed: &ManagedQueue| managed.is_delivery_blocked(self.reserved);
+        if self.is_paused() || self.managed.as_deref().is_some_and(is_delivery_blocked) {
+            None
+        } else {
+            self.ready.first().copied()
+        }
+    }
+
+    /// Returns the first ready job of each priority, most urgent first.
+    pub(crate) fn priority_heads(&self) -> impl Iterator<Item = JobId> + '_ {
+        let first = self.ready.first();
+        let heads = std::iter::successors(first, |key| {
+            let next_priority = ReadyKey {
+                priority: Priority(key.priority.0.checked_add(1)?),
+                order: 0,
+                job: JobId(0),
+            };
+            self.ready.range(next_priority..).next()
+        });
+        heads.map(|key| key.job)
+    }
+
+    /// Returns the number of ready jobs, including the messages that wait for an earlier one in their message group.
+    pub(crate) fn ready_count(&self) -> u64 {
+        let ready = match &self.managed {
+            None => self.ready.len(),
+            Some(managed) => self
+                .ready
+                .len()
+                .saturating_sub(managed.head_count)
+                .saturating_add(managed.keyed_ready.len()),
+        };
+        u64::try_from(ready).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the number of jobs in all states.
+    pub(crate) fn job_count(&self) -> u64 {
+        let others = self.delayed.len().saturating_add(self.buried.len());
+        self.ready_count()
+            .saturating_add(u64::try_from(others).unwrap_or(u64::MAX))
+            .saturating_add(self.reserved)
+    }
+
+    pub(crate) fn has_jobs(&self) -> bool {
+        !self.ready.is_empty()
+            || !self.delayed.is_empty()
+            || self.reserved > 0
+            || !self.buried.is_empty()
+            || self
+                .managed
+                .as_ref()
+                .is_some_and(|managed| !managed.keyed_ready.is_empty())
+    }
+
+    /// Returns whether the tube must be kept: it has jobs or references, is a managed queue, or is `default` (protocol
+    /// 4.2).
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.name.is_default()
+            || !self.references.is_empty()
+            || self.managed.is_some()
+            || self.has_jobs()
+    }
+
+    /// Returns whether this is a fair queue in which the messages without a key take one turn together.
+    pub(crate) fn shares_turn(&self) -> bool {
+        self.managed
+            .as_ref()
+            .is_some_and(|managed| managed.shares_turn)
+    }
+
+    /// Adds a job to the tube's index for `state`. `message_group` is set for a message with a key.
+    pub(crate) fn index_job(
+        &mut self,
+        key: ReadyKey,
+        state: JobState,
+        message_group: Option<MessageGroupId>,
+    ) {
+        if let (Some(message_group), Some(managed)) = (message_group, &mut self.managed) {
+            managed
+                .arrival_order
+                .set_for_state(state)
+                .insert((message_group, key.order, key.job));
+        }
+        let message_group = message_group.or(self.shares_turn().then_some(UNKEYED));
+        match state {
+            JobState::Ready => {
+                match (message_group, &mut self.managed) {
+                    (Some(message_group), Some(managed)) => {
+                        managed.keyed_ready.insert((message_group, key))
+                    }
+                    _ => self.ready.insert(key),
+                };
+                if key.priority.is_urgent() {
+                    self.urgent = self.urgent.saturating_add(1);
+                }
+            }
+            JobState::Delayed { until } => {
+                self.delayed.insert((until, key.job));
+            }
+            JobState::Reserved { .. } => self.reserved = self.reserved.saturating_add(1),
+            JobState::Buried { sequence } => {
+                self.buried.insert(sequence, key.job);
+            }
+        }
+    }
+
+    pub(crate) fn unindex_job(
+        &mut self,
+        key: ReadyKey,
+        state: JobState,
+        message_group: Option<MessageGroupId>,
+    ) {
+        if let (Some(message_group), Some(managed)) = (message_group, &mut self.managed) {
+            managed
+                .arrival_order
+                .set_for_state(state)
+                .remove(&(message_group, key.order, key.job));
+        }
+        let message_group = message_group.or(self.shares_turn().then_some(UNKEYED));
+        match state {
+            JobState::Ready => {
+                match (message_group, &mut self.managed) {
+                    (Some(message_group), Some(managed)) => {
+                        managed.keyed_ready.remove(&(message_group, key))
+                    }
+                    _ => self.ready.remove(&key),
+                };
+                if key.priority.is_urgent() {
+                    self.urgent = self.urgent.saturating_sub(1);
+                }
+            }
+            JobState::Delayed { until } => {
+                self.delayed.remove(&(until, key.job));
+            }
+            JobState::Reserved { .. } => self.reserved = self.reserved.saturating_sub(1),
+            JobState::Buried { sequence } => {
+                self.buried.remove(&sequence);
+            }
+        }
+    }
+}
