@@ -1,6 +1,6 @@
 //! Tests the Adf frontend of real nodes, with a client that was written only from the Adf.QueueServer specification.
 
-#[path = "../../crates/wire/tests/property/adf.rs"]
+#[path = "../../crates/wire/tests/codecs/support/adf_client.rs"]
 mod client;
 
 use std::{
@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Form, Reply};
+use client::{FrameFormat, Reply};
 use trellis_testkit::process::trellis_binary;
 use trellis_tests::{Nodes, wait_for};
 use tungstenite::{
@@ -46,14 +46,14 @@ fn adf_address(nodes: &Nodes, node: usize) -> SocketAddr {
 /// An Adf connection over WebSocket.
 struct Socket {
     socket: WebSocket<TcpStream>,
-    form: Form,
+    form: FrameFormat,
 }
 
 impl Socket {
-    fn open(address: SocketAddr, form: Form) -> Self {
+    fn open(address: SocketAddr, form: FrameFormat) -> Self {
         let path = match form {
-            Form::Json => "json",
-            Form::Binary => "bin",
+            FrameFormat::Json => "json",
+            FrameFormat::Binary => "bin",
         };
         let stream = TcpStream::connect(address).expect("the server is listening");
         stream
@@ -71,8 +71,8 @@ impl Socket {
 
     fn send(&mut self, frame: Vec<u8>) {
         let message = match self.form {
-            Form::Json => Message::text(String::from_utf8(frame).expect("text")),
-            Form::Binary => Message::binary(frame),
+            FrameFormat::Json => Message::text(String::from_utf8(frame).expect("text")),
+            FrameFormat::Binary => Message::binary(frame),
         };
         self.socket.send(message).expect("the socket is open");
     }
@@ -141,7 +141,7 @@ fn http(
 /// An Adf client. It uses either one WebSocket, or HTTP with each request going to the next node.
 enum Client<'a> {
     Socket(Box<Socket>),
-    Http(&'a Nodes, Form, usize),
+    Http(&'a Nodes, FrameFormat, usize),
 }
 
 impl Client<'_> {
@@ -152,7 +152,11 @@ impl Client<'_> {
                 *node = (*node + 1) % nodes.nodes.len();
                 let (method, extension) = (
                     if body.is_empty() { "GET" } else { "POST" },
-                    if *form == Form::Json { "json" } else { "bin" },
+                    if *form == FrameFormat::Json {
+                        "json"
+                    } else {
+                        "bin"
+                    },
                 );
                 let path = format!("/queue/{action}.{extension}?queue={queue}&requestid={id}");
                 let (status, response) = http(
@@ -189,14 +193,20 @@ fn each_action_works_in_both_encodings_and_over_both_transports() {
     let clients = [
         (
             "/json/socket",
-            Client::Socket(Box::new(Socket::open(adf_address(&nodes, 0), Form::Json))),
+            Client::Socket(Box::new(Socket::open(
+                adf_address(&nodes, 0),
+                FrameFormat::Json,
+            ))),
         ),
         (
             "/bin/socket",
-            Client::Socket(Box::new(Socket::open(adf_address(&nodes, 1), Form::Binary))),
+            Client::Socket(Box::new(Socket::open(
+                adf_address(&nodes, 1),
+                FrameFormat::Binary,
+            ))),
         ),
-        ("/json/http", Client::Http(&nodes, Form::Json, 0)),
-        ("/bin/http", Client::Http(&nodes, Form::Binary, 0)),
+        ("/json/http", Client::Http(&nodes, FrameFormat::Json, 0)),
+        ("/bin/http", Client::Http(&nodes, FrameFormat::Binary, 0)),
     ];
     for (queue, mut adf) in clients {
         adf.expect_error("pull", "0", queue);
@@ -246,7 +256,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     let leader = nodes.leader();
     let [one, other] = [1, 2].map(|next| (leader + next) % 3);
     let queue = "/order/new";
-    let mut sender = Socket::open(adf_address(&nodes, one), Form::Json);
+    let mut sender = Socket::open(adf_address(&nodes, one), FrameFormat::Json);
     // Pipeline the requests. The replies must arrive in the same order.
     let numbers: Vec<String> = (0..300).map(|number| number.to_string()).collect();
     for number in &numbers {
@@ -257,7 +267,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
         assert_eq!((&*reply.result, &reply.id), ("ok", number));
     }
 
-    let mut lost_worker = Socket::open(adf_address(&nodes, one), Form::Binary);
+    let mut lost_worker = Socket::open(adf_address(&nodes, one), FrameFormat::Binary);
     for number in &numbers[..150] {
         lost_worker.send_request("pull", number, queue, "");
     }
@@ -272,7 +282,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     nodes.kill(leader);
     // Drop the socket without a close frame, as a crashed process would.
     drop(lost_worker);
-    let mut worker = Socket::open(adf_address(&nodes, other), Form::Json);
+    let mut worker = Socket::open(adf_address(&nodes, other), FrameFormat::Json);
     wait_for("return of all that it had", || {
         let count = worker.request("count", "c", queue, "").count;
         (count == Some(301)).then_some(()).ok_or(count)
@@ -289,7 +299,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     for number in &numbers[..3] {
         sender.request("rpush", "r", queue, number);
     }
-    let mut lost_worker = Socket::open(adf_address(&nodes, one), Form::Json);
+    let mut lost_worker = Socket::open(adf_address(&nodes, one), FrameFormat::Json);
     for number in &numbers[..3] {
         assert_eq!(lost_worker.pull(number, queue).0, *number);
     }
@@ -325,7 +335,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
 fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
     let nodes = start_nodes(1);
     let address = adf_address(&nodes, 0);
-    let request = |method: &str, target: &str, form: Form, body: &[u8]| {
+    let request = |method: &str, target: &str, form: FrameFormat, body: &[u8]| {
         let path = format!("/queue/{target}");
         let (status, response) = http(address, method, &path, "", body);
         assert_eq!(status, 200);
@@ -334,37 +344,41 @@ fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
     let pushed = request(
         "POST",
         "rpush.bin?queue=q&requestid=1",
-        Form::Binary,
+        FrameFormat::Binary,
         b"\xff\0",
     );
     assert_eq!(pushed.result, "ok", "a push creates the queue");
-    let pull = |form: Form, id: &str| {
-        let extension = if form == Form::Json { "json" } else { "bin" };
+    let pull = |form: FrameFormat, id: &str| {
+        let extension = if form == FrameFormat::Json {
+            "json"
+        } else {
+            "bin"
+        };
         let target = format!("pull.{extension}?queue=q&requestid={id}");
         request("GET", &target, form, b"")
     };
-    let refused = pull(Form::Json, "a");
+    let refused = pull(FrameFormat::Json, "a");
     assert!(
         refused.result.starts_with("the body is not valid UTF-8"),
         "{refused:?}"
     );
-    let mut socket = Socket::open(address, Form::Json);
+    let mut socket = Socket::open(address, FrameFormat::Json);
     let refused = socket.request("pull", "a", "q", "");
     assert!(
         refused.result.starts_with("the body is not valid UTF-8"),
         "{refused:?}"
     );
 
-    let delivered = pull(Form::Binary, "b");
+    let delivered = pull(FrameFormat::Binary, "b");
     assert_eq!(
         (delivered.body.as_deref(), delivered.duplications),
         (Some(&b"\xff\0"[..]), Some(2))
     );
-    let empty = pull(Form::Binary, "c");
+    let empty = pull(FrameFormat::Binary, "c");
     assert_eq!(empty.result, "the queue q is empty");
     // The earlier pull times out after three seconds (`adf_timeout_s`).
     let redelivered = wait_for("the message once more", || {
-        let reply = pull(Form::Binary, "c");
+        let reply = pull(FrameFormat::Binary, "c");
         match reply.result.as_str() {
             "ok" => Ok(reply),
             _ => Err(reply.result),
@@ -374,12 +388,22 @@ fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
         (redelivered.message, redelivered.duplications),
         (delivered.message, Some(3))
     );
-    let stale_delete = request("POST", "delete.json?queue=q&requestid=b", Form::Json, b"");
+    let stale_delete = request(
+        "POST",
+        "delete.json?queue=q&requestid=b",
+        FrameFormat::Json,
+        b"",
+    );
     assert_ne!(
         stale_delete.result, "ok",
         "another request has pulled the message"
     );
-    let deleted = request("GET", "delete.json?queue=q&requestid=c", Form::Json, b"");
+    let deleted = request(
+        "GET",
+        "delete.json?queue=q&requestid=c",
+        FrameFormat::Json,
+        b"",
+    );
     assert_eq!(deleted.result, "ok");
 }
 
@@ -387,7 +411,7 @@ fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
 fn protocol_violations_and_cross_origin_requests_are_rejected() {
     let nodes = start_nodes(1);
     let address = adf_address(&nodes, 0);
-    let mut socket = Socket::open(address, Form::Binary);
+    let mut socket = Socket::open(address, FrameFormat::Binary);
     let reply = socket.request("pull", "1", "no name", "");
     assert!(reply.result.starts_with("invalid queue name"), "{reply:?}");
     socket.send(vec![42, 0, 1, b'i', 0, 1, b'q']);
@@ -397,7 +421,7 @@ fn protocol_violations_and_cross_origin_requests_are_rejected() {
     );
     socket.send(vec![4, 0]);
     assert_eq!(socket.receive(), Err(Some(CloseCode::Protocol)));
-    let mut socket = Socket::open(address, Form::Json);
+    let mut socket = Socket::open(address, FrameFormat::Json);
     socket.send(b"hello".to_vec());
     assert_eq!(socket.receive(), Err(Some(CloseCode::Protocol)));
 
@@ -428,7 +452,7 @@ fn protocol_violations_and_cross_origin_requests_are_rejected() {
 #[test]
 fn a_pull_that_is_repeated_while_it_waits_is_refused() {
     let nodes = start_nodes(1);
-    let client = || Client::Http(&nodes, Form::Json, 0);
+    let client = || Client::Http(&nodes, FrameFormat::Json, 0);
     client().expect_ok("createqueue", "1", "q", "");
     let address = adf_address(&nodes, 0);
     let pull = move || {

@@ -3,11 +3,11 @@
 
 #![no_main]
 
-#[path = "../../tests/property/adf.rs"]
-mod adf;
-#[path = "../../tests/property/any_frame.rs"]
-mod any_frame;
+#[path = "../../tests/codecs/support/adf_client.rs"]
+mod adf_client;
+#[path = "../../tests/codecs/support/adf_properties.rs"]
+mod adf_properties;
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|frame: &[u8]| any_frame::check(frame));
+fuzz_target!(|frame: &[u8]| adf_properties::check(frame));

@@ -3,15 +3,15 @@
 
 #![no_main]
 
-#[path = "../../tests/property/mod.rs"]
-mod property;
+#[path = "../../tests/codecs/support/chunked.rs"]
+mod chunked;
 
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: (Vec<u8>, Vec<u8>, u16)| {
-    let (bytes, pieces, body_bytes_max) = input;
-    let pieces: Vec<usize> = pieces.into_iter().map(usize::from).collect();
-    let cut = property::decode_requests(&bytes, &pieces, body_bytes_max.into());
-    let whole = property::decode_requests(&bytes, &[], body_bytes_max.into());
-    assert_eq!(cut, whole);
+    let (bytes, chunk_sizes, body_bytes_max) = input;
+    let chunk_sizes: Vec<usize> = chunk_sizes.into_iter().map(usize::from).collect();
+    let split = chunked::decode_requests(&bytes, &chunk_sizes, body_bytes_max.into());
+    let whole = chunked::decode_requests(&bytes, &[], body_bytes_max.into());
+    assert_eq!(split, whole);
 });

@@ -2,16 +2,16 @@
 
 #![no_main]
 
-#[path = "../../tests/property/mod.rs"]
-mod property;
+#[path = "../../tests/codecs/support/chunked.rs"]
+mod chunked;
 
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: (Vec<u8>, Vec<u8>)| {
-    let (bytes, pieces) = input;
-    let pieces: Vec<usize> = pieces.into_iter().map(usize::from).collect();
+    let (bytes, chunk_sizes) = input;
+    let chunk_sizes: Vec<usize> = chunk_sizes.into_iter().map(usize::from).collect();
     assert_eq!(
-        property::decode_replies(&bytes, &pieces),
-        property::decode_replies(&bytes, &[])
+        chunked::decode_replies(&bytes, &chunk_sizes),
+        chunked::decode_replies(&bytes, &[])
     );
 });

@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 
-use super::{Action, BodyEncodingError, RawAction, RequestFields, ResponseHeader, Success};
+use super::message::{
+    Action, BodyEncodingError, RawAction, RequestFields, ResponseHeader, Success,
+};
 
 const TRUNCATED: &str = "the frame is truncated";
 

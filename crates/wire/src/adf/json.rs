@@ -4,7 +4,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{Action, BodyEncodingError, RawAction, RequestFields, ResponseHeader, Success};
+use super::message::{
+    Action, BodyEncodingError, RawAction, RequestFields, ResponseHeader, Success,
+};
 
 pub(super) fn decode(frame: &[u8]) -> Result<RequestFields, &'static str> {
     let Ok(Value::Object(mut members)) = serde_json::from_slice(frame) else {

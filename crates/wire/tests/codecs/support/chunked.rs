@@ -9,7 +9,10 @@ use trellis_wire::beanstalk::{
 /// whole if it has no nonzero size.
 ///
 /// Asserts that each step consumes input, and that the decoder buffers at most one line or body between chunks.
-#[allow(dead_code, reason = "each user needs only one of the two")]
+#[allow(
+    dead_code,
+    reason = "each fuzz target uses only one of the two functions"
+)]
 pub(crate) fn decode_requests(
     bytes: &[u8],
     chunk_sizes: &[usize],
@@ -58,7 +61,10 @@ pub(crate) fn decode_requests(
 }
 
 /// Decodes `bytes` as replies, up to and including the first error. The input is chunked as in [`decode_requests`].
-#[allow(dead_code, reason = "each user needs only one of the two")]
+#[allow(
+    dead_code,
+    reason = "each fuzz target uses only one of the two functions"
+)]
 pub(crate) fn decode_replies(
     bytes: &[u8],
     chunk_sizes: &[usize],

@@ -2,14 +2,14 @@
 
 use trellis_wire::adf::{Encoding, RequestError, Success};
 
-use super::adf::Form;
+use super::adf_client::FrameFormat;
 
 /// Decodes `frame` in both encodings. Asserts that a valid request round-trips, and that the test client can parse
 /// every response.
 pub(crate) fn check(frame: &[u8]) {
-    for (encoding, form) in [
-        (Encoding::Json, Form::Json),
-        (Encoding::Binary, Form::Binary),
+    for (encoding, format) in [
+        (Encoding::Json, FrameFormat::Json),
+        (Encoding::Binary, FrameFormat::Binary),
     ] {
         match encoding.decode_request(frame) {
             Ok(request) => {
@@ -22,14 +22,15 @@ pub(crate) fn check(frame: &[u8]) {
                     true => encoding.encode_response(&request, &Ok(Success::Pushed(2))),
                     false => encoding.encode_response(&request, &Err("no".to_owned())),
                 };
-                let reply = form.reply(&response.expect("no body")).expect("a reply");
+                let reply = format.reply(&response.expect("no body")).expect("a reply");
                 assert_eq!(
                     (&*reply.id, &*reply.queue),
                     (&*request.id, request.queue.as_str())
                 );
-                let reencoded = form.request(&reply.action, &reply.id, &reply.queue, &request.body);
+                let reencoded =
+                    format.request(&reply.action, &reply.id, &reply.queue, &request.body);
                 assert_eq!(encoding.decode_request(&reencoded).as_ref(), Ok(&request));
-                if form == Form::Binary {
+                if format == FrameFormat::Binary {
                     assert_eq!(reencoded, frame, "a binary request has only one encoding");
                 }
                 // Any body that can be pushed in an encoding can also be pulled in it.
@@ -40,11 +41,11 @@ pub(crate) fn check(frame: &[u8]) {
                 let pulled = encoding
                     .encode_response(&pull, &Ok(success))
                     .expect("the body arrived in this encoding");
-                let reply = form.reply(&pulled).expect("a reply");
+                let reply = format.reply(&pulled).expect("a reply");
                 assert_eq!(reply.body.as_deref(), Some(&*request.body));
             }
             Err(RequestError::Invalid(response)) => {
-                let reply = form.reply(&response).expect("a reply");
+                let reply = format.reply(&response).expect("a reply");
                 assert_ne!(reply.result, "ok");
             }
             Err(RequestError::Unreadable(reason)) => assert!(!reason.is_empty()),

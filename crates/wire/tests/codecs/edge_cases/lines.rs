@@ -3,7 +3,7 @@
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{DecodeStep, Decoder, Request};
 
-use crate::*;
+use super::*;
 
 #[test]
 fn edge_1_an_empty_line_is_an_unknown_command() {

@@ -1,13 +1,11 @@
 //! Tests that requests and replies round-trip, however the network splits the byte stream.
 
-mod property;
-
 use bytes::{Bytes, BytesMut};
 use proptest::{collection::vec, prelude::*};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{DecodeStep, Reply, Request, client::encode_request};
 
-use property::{decode_replies, decode_requests};
+use crate::support::chunked::{decode_replies, decode_requests};
 
 fn tube() -> impl Strategy<Value = TubeName> {
     "[A-Za-z0-9+/;.$_()][A-Za-z0-9+/;.$_()-]{0,199}".prop_map(|text| {

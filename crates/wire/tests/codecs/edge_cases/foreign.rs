@@ -2,7 +2,7 @@
 
 use trellis_wire::beanstalk::{DecodeStep, Decoder, ForeignProtocol};
 
-use crate::{BODY_BYTES_MAX, decode_all, drain};
+use super::{BODY_BYTES_MAX, decode_all, drain};
 
 #[test]
 fn another_protocol_is_recognized_before_any_command_however_it_is_split() {

@@ -3,7 +3,7 @@
 use trellis_types::{Seconds, TubeName};
 use trellis_wire::beanstalk::{DecodeStep, Decoder, ProtocolError, Request, StatsCounter};
 
-use crate::*;
+use super::*;
 
 #[test]
 fn edge_31_tube_names_accept_the_protocol_alphabet() {

@@ -2,7 +2,7 @@
 
 use trellis_wire::beanstalk::{DecodeStep, ProtocolError, StatsCounter};
 
-use crate::*;
+use super::*;
 
 #[test]
 fn edge_101_an_invalid_name_with_a_valid_delay_counts_as_pause_tube() {

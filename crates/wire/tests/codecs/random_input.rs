@@ -3,11 +3,9 @@
 //!
 //! The targets in `fuzz/` check the same properties, but this test needs no special tools.
 
-mod property;
-
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use property::{decode_replies, decode_requests};
+use crate::support::chunked::{decode_replies, decode_requests};
 
 /// Pieces of the protocol from which the input is built, because purely random bytes would rarely form a command.
 const FRAGMENTS: &[&[u8]] = &[
@@ -80,7 +78,7 @@ fn random_input_decodes_the_same_whole_and_in_chunks() {
     let (first, rounds) = seed.map_or((1, 3_000), |seed: u64| (seed, 1));
     for seed in first..first + rounds {
         let replay = format!(
-            "seed {seed}; replay: TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-wire --test byte_soup"
+            "seed {seed}; replay: TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-wire --test codecs random_input::"
         );
         let mut random = StdRng::seed_from_u64(seed);
         let bytes = random_input(&mut random);

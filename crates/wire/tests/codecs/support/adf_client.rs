@@ -20,7 +20,7 @@ pub(crate) const ACTIONS: [&str; 10] = [
 
 /// The format of the client's frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum FrameFormat {
     /// JSON in text frames.
     Json,
     /// Length-prefixed fields in binary frames.
@@ -41,7 +41,7 @@ pub(crate) struct Reply {
     pub(crate) count: Option<u64>,
 }
 
-impl Form {
+impl FrameFormat {
     /// Encodes a request as a frame. `body` is ignored unless the action is a push.
     pub(crate) fn request(self, action: &str, id: &str, queue: &str, body: &[u8]) -> Vec<u8> {
         let is_push = action.ends_with("push");
