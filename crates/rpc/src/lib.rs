@@ -21,8 +21,8 @@ pub use identity::{
     ClusterId, Identity, IdentityGuard, SharedIdentity, is_sender_removed, responder_cluster,
     sender_cluster, sender_node,
 };
-pub use network::{Incoming, Network, PeerStream, TcpNetwork};
-pub use tls::{TlsNetwork, TlsStatus};
+pub use network::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
+pub use tls::TlsNetwork;
 
 /// The messages, clients and servers that are generated from `proto/trellis/*.proto`, where they are documented.
 #[allow(missing_docs, unreachable_pub, clippy::all)]

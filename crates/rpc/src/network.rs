@@ -1,6 +1,7 @@
 //! The byte transport between nodes: the [`Network`] trait and its TCP implementation.
 
 use std::{
+    collections::BTreeMap,
     io,
     net::SocketAddr,
     pin::Pin,
@@ -19,10 +20,10 @@ use tokio::{
     time::timeout,
 };
 use tonic::transport::server::{Connected, TcpIncoming};
-use trellis_tls::RateLimitedLog;
+use trellis_tls::{RateLimitedLog, TlsMode};
 use trellis_types::AllowList;
 
-use crate::{TlsStatus, dns::DnsCache};
+use crate::dns::DnsCache;
 
 /// The timeout for establishing a TCP connection, not including name resolution.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,6 +56,15 @@ pub trait Network: Send + Sync + 'static {
     }
 }
 
+/// The state of TLS between this node and its peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlsStatus {
+    /// This node's `peer_tls` setting.
+    pub mode: TlsMode,
+    /// For each address that is reached in plaintext although it seems to support TLS, why the handshake failed.
+    pub fallback_reasons: BTreeMap<String, String>,
+}
+
 /// Plain TCP connections. Clones share the DNS cache.
 #[derive(Clone, Debug, Default)]
 pub struct TcpNetwork {
@@ -70,9 +80,7 @@ impl TcpNetwork {
             allow,
         }
     }
-}
 
-impl TcpNetwork {
     /// Like [`Network::connect`], but returns the socket.
     pub(crate) async fn connect_tcp(&self, address: &str) -> io::Result<TcpStream> {
         let addresses = self.dns.resolve(address).await?;

@@ -16,7 +16,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use trellis_tls::{HandshakeError, PeerTls, RateLimitedLog, TlsMode, starts_with_tls};
 
-use crate::{Incoming, Network, PeerStream, TcpNetwork};
+use crate::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
 
 /// The timeout for a TLS handshake. It is generous because on busy machines both sides wait for the CPU.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,15 +39,6 @@ struct Inner {
     outgoing_log: RateLimitedLog,
     /// A separate log, because the frequent retries of outgoing connections would hide the rarer incoming refusals.
     incoming_log: RateLimitedLog,
-}
-
-/// The state of TLS between this node and its peers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsStatus {
-    /// This node's `peer_tls` setting.
-    pub mode: TlsMode,
-    /// For each address that is reached in plaintext although it seems to support TLS, why the handshake failed.
-    pub fallback_reasons: BTreeMap<String, String>,
 }
 
 impl TlsNetwork {

@@ -2,6 +2,7 @@
 //! history.
 
 mod batch;
+mod error;
 pub mod history;
 mod item;
 mod leader;
@@ -11,7 +12,8 @@ mod row;
 mod worker;
 
 pub use batch::{BatchBuilder, BatchHeader, FrameError, check_batch, decode_batch, encode_batch};
+pub use error::RowError;
 pub use item::encode_item;
 pub use leader::{decode_leader_command, encode_leader_command};
 pub use routing::decode_routing_table;
-pub use row::{RowError, append_row, decode_row, encode_row};
+pub use row::{append_row, decode_row, encode_row};

@@ -11,13 +11,8 @@ use trellis_types::{
     TubeName,
 };
 
-use super::{decode_routing_table, history, managed, worker};
+use super::{RowError, decode_routing_table, history, managed, worker};
 use crate::pb::{self, job_row::State, row::Row as Proto};
-
-/// A stored row or history record cannot be decoded.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid row: {0}")]
-pub struct RowError(pub(super) String);
 
 pub fn encode_row(row: &Row) -> Vec<u8> {
     to_proto(row).encode_to_vec()
