@@ -5,11 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use trellis_node::{CommandError, DataPlane};
-use trellis_queue::managed::SetQueue;
-use trellis_types::TubeName;
 
-use crate::webhook::{Endpoint, Headers, Secret};
+use crate::webhook::{Headers, Secret};
 
 /// The default of [`Consumer::outage_grace`].
 const OUTAGE_GRACE_DEFAULT_S: u32 = 24 * 3_600;
@@ -144,39 +141,6 @@ impl Annotations {
         }
         // Serialization cannot fail, because all map keys are strings.
         serde_json::to_vec(self).unwrap_or_default()
-    }
-}
-
-/// Marks a queue's webhook as stopped, if it still has this `endpoint`. A concurrent change to the queue takes
-/// precedence.
-pub(crate) async fn stop_consumer(
-    data_plane: &DataPlane,
-    queue: &TubeName,
-    endpoint: &Endpoint,
-    reason: &str,
-) {
-    let view = data_plane.with_machine(|machine| machine.queue(queue, machine.now()));
-    let Some(managed) = view.flatten().and_then(|view| view.managed) else {
-        return;
-    };
-    let mut annotations = Annotations::read(&managed.annotations);
-    let Some(consumer) = &mut annotations.consumer else {
-        return;
-    };
-    if Endpoint::from_consumer(consumer).as_ref() != Some(endpoint) {
-        return;
-    }
-    consumer.stopped = Some(reason.to_owned());
-    let set = SetQueue {
-        tube: queue.clone(),
-        version: Some(managed.version),
-        policy: managed.policy,
-        salt: 0,
-        annotations: annotations.to_bytes().into(),
-    };
-    if let Err(CommandError::Submit(error)) = data_plane.execute(set).await {
-        // No retry is needed here. The next delivery will get the same response and stop the consumer then.
-        tracing::warn!(%queue, %error, "cannot stop the queue's consumer");
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) use scheduler::{run, send_now};
 pub use timing::{Timing, TimingError};
 pub(crate) use url_change::finish_url_change;
 
+/// A run that is later than this counts as missed.
+const LATE_MAX_S: i64 = 60;
 /// How long [`Schedule::has_missed_run`] keeps reporting a missed run.
 const MISSED_REPORTED_FOR_S: i64 = 3_600;
 
@@ -189,9 +191,7 @@ impl Schedule {
     /// Whether a run is more than a minute overdue, or a missed run was detected within the last hour. This is false
     /// while the schedule is paused.
     pub fn has_missed_run(&self, now: i64) -> bool {
-        let is_overdue = self
-            .next
-            .is_some_and(|due| due < now - scheduler::LATE_MAX_S);
+        let is_overdue = self.next.is_some_and(|due| due < now - LATE_MAX_S);
         !self.paused
             && (is_overdue
                 || self

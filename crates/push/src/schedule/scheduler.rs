@@ -13,15 +13,13 @@ use trellis_queue::managed::{
 };
 
 use super::{
-    LastRun, MessageTemplate, MissedRunPolicy, Schedule, Timing, finish_url_change,
+    LATE_MAX_S, LastRun, MessageTemplate, MissedRunPolicy, Schedule, Timing, finish_url_change,
     own_queues::UnusedQueues, timing::CRON_BYTES_MAX,
 };
 use crate::outgoing::{self, OutgoingMode};
 
 /// The longest time between two checks of the schedules.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A run that is later than this counts as missed.
-pub(super) const LATE_MAX_S: i64 = 60;
 /// The delay before a failed update is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The delay before a failed update is retried, if the run already counts as missed.

@@ -7,13 +7,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
-use tokio_util::task::TaskTracker;
-use trellis_node::{DataPlane, Node, Worker};
+use trellis_node::Node;
 use trellis_queue::managed::QueueConfig;
 use trellis_types::TubeName;
 
 use super::{
-    capacity::Capacity, config::WebhookConfig, delivery::WebhookClient, queue_worker::QueueWorker,
+    config::WebhookConfig, delivery::WebhookClient, queue_worker::QueueWorker, shared::Shared,
 };
 use crate::{
     metrics::PushMetrics,
@@ -22,52 +21,6 @@ use crate::{
 
 /// The interval between checks for changed queue settings.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The maximum number of idle sessions that a node keeps for reuse.
-const IDLE_SESSIONS_MAX: usize = 256;
-
-/// The state that all queue workers share.
-pub(crate) struct Shared {
-    pub(crate) data_plane: DataPlane,
-    node: Node,
-    pub(crate) sender: WebhookClient,
-    pub(crate) capacity: Capacity,
-    pub(crate) metrics: PushMetrics,
-    /// All tasks that pull or deliver messages.
-    pub(crate) tasks: TaskTracker,
-    /// Sessions that can be reused for a pull. All queues share one pool, because these sessions count toward the same
-    /// limit as those of HTTP requests.
-    idle_sessions: Mutex<Vec<Worker>>,
-}
-
-impl Shared {
-    /// Returns an idle or new session, or `None` if this node is not serving.
-    pub(crate) fn session(&self) -> Option<Worker> {
-        let idle = self.idle_sessions.lock().pop();
-        idle.or_else(|| self.data_plane.worker().ok())
-    }
-
-    /// Keeps a session for reuse. It must hold no messages.
-    pub(crate) fn reuse_session(&self, session: Worker) {
-        let mut idle = self.idle_sessions.lock();
-        if idle.len() < IDLE_SESSIONS_MAX {
-            idle.push(session);
-        }
-    }
-
-    pub(crate) fn close_idle_sessions(&self) {
-        drop(std::mem::take(&mut *self.idle_sessions.lock()));
-    }
-
-    /// Returns the locally applied configuration of a queue, or `None` if nothing may be sent.
-    pub(crate) fn config(&self, name: &TubeName) -> Option<WebhookConfig> {
-        let cluster_id = self.node.cluster().cluster_id().unwrap_or_default();
-        let queue = self.data_plane.with_machine(|machine| {
-            let (queue, _) = machine.settings(name)?;
-            (outgoing::mode(machine, &cluster_id) == OutgoingMode::On).then(|| queue.clone())
-        });
-        WebhookConfig::from_queue(&queue??)
-    }
-}
 
 /// Starts, reconfigures and stops the queue workers of this node.
 #[derive(Clone)]
@@ -92,17 +45,8 @@ impl Dispatcher {
         metrics: PushMetrics,
         memory_bytes: u64,
     ) -> Self {
-        let shared = Shared {
-            data_plane: node.data_plane().clone(),
-            node,
-            sender,
-            capacity: Capacity::new(memory_bytes),
-            metrics,
-            tasks: TaskTracker::new(),
-            idle_sessions: Mutex::default(),
-        };
         Self {
-            shared: Arc::new(shared),
+            shared: Arc::new(Shared::new(node, sender, metrics, memory_bytes)),
             workers: Arc::default(),
         }
     }

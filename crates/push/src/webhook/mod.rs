@@ -14,11 +14,11 @@ mod headers;
 mod queue_worker;
 mod redact;
 mod secret;
+mod shared;
 mod stall;
 mod throttle;
 mod url_policy;
 
-pub(crate) use config::Endpoint;
 pub use delivery::Transport;
 pub(crate) use delivery::{DeliveryOutcome, WebhookClient};
 pub(crate) use dispatcher::Dispatcher;

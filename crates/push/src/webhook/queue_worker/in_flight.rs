@@ -8,18 +8,21 @@ use tokio::{
     time::{Instant, sleep},
 };
 use trellis_api::trace::{TRACEPARENT, is_traceparent};
-use trellis_node::{CommandError, DeliveredMessage, SubmitError, Worker, load_body};
+use trellis_node::{CommandError, DataPlane, DeliveredMessage, SubmitError, Worker, load_body};
 use trellis_queue::managed::{
-    Disposition, QueuePosition, SettleCommand, Settlement, WebhookResponse,
+    Disposition, QueuePosition, SetQueue, SettleCommand, Settlement, WebhookResponse,
 };
-use trellis_types::{JobId, limits};
+use trellis_types::{JobId, TubeName, limits};
 
-use super::{DeliveryPermit, QueueWorker, RETRY_DELAY};
+use super::{
+    DeliveryPermit, QueueWorker, RETRY_DELAY,
+    release::{release_after, to_millis},
+};
 use crate::{
-    annotations::stop_consumer,
+    annotations::Annotations,
     webhook::{
         breaker::{Failure, FailureKind},
-        config::WebhookConfig,
+        config::{Endpoint, WebhookConfig},
         delivery::{DeliveryOutcome, WebhookRequest},
         redact,
         stall::detect_stall,
@@ -294,19 +297,6 @@ impl QueueWorker {
     }
 }
 
-/// Builds the disposition that returns a message to its queue after a delay, without counting a failure.
-pub(super) fn release_after(delay: Duration, position: QueuePosition) -> Disposition {
-    Disposition::Release {
-        delay_ms: to_millis(delay),
-        position,
-        priority: None,
-    }
-}
-
-fn to_millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// Holds the permit of a delivery until it ends for any reason.
 struct InFlight {
     queue_worker: Arc<QueueWorker>,
@@ -326,5 +316,38 @@ impl Drop for InFlight {
         {
             std::mem::swap(&mut self.permit, &mut next_permit);
         }
+    }
+}
+
+/// Marks a queue's webhook as stopped, if it still has this `endpoint`. A concurrent change to the queue takes
+/// precedence.
+async fn stop_consumer(
+    data_plane: &DataPlane,
+    queue: &TubeName,
+    endpoint: &Endpoint,
+    reason: &str,
+) {
+    let view = data_plane.with_machine(|machine| machine.queue(queue, machine.now()));
+    let Some(managed) = view.flatten().and_then(|view| view.managed) else {
+        return;
+    };
+    let mut annotations = Annotations::read(&managed.annotations);
+    let Some(consumer) = &mut annotations.consumer else {
+        return;
+    };
+    if Endpoint::from_consumer(consumer).as_ref() != Some(endpoint) {
+        return;
+    }
+    consumer.stopped = Some(reason.to_owned());
+    let set = SetQueue {
+        tube: queue.clone(),
+        version: Some(managed.version),
+        policy: managed.policy,
+        salt: 0,
+        annotations: annotations.to_bytes().into(),
+    };
+    if let Err(CommandError::Submit(error)) = data_plane.execute(set).await {
+        // No retry is needed here. The next delivery will get the same response and stop the consumer then.
+        tracing::warn!(%queue, %error, "cannot stop the queue's consumer");
     }
 }

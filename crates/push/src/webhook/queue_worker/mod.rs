@@ -8,6 +8,7 @@
 //! at a time.
 
 mod in_flight;
+mod release;
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -23,12 +24,12 @@ use trellis_queue::{
 };
 use trellis_types::{JobId, Seconds, TubeName, limits};
 
-use self::in_flight::release_after;
+use self::release::release_after;
 use super::{
     breaker::{CircuitBreaker, Permission},
     capacity::BatchReservation,
     config::{Endpoint, WebhookConfig},
-    dispatcher::Shared,
+    shared::Shared,
     throttle::Throttle,
 };
 
