@@ -34,33 +34,25 @@ pub struct GroupId(pub u16);
 pub struct NodeId(pub u64);
 
 /// Numbers the incarnations of one node. The node increments it and syncs it to disk before it opens an incarnation.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
-)]
-#[serde(transparent)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Epoch(pub u64);
 
 /// Numbers the connections of one incarnation, from 1 and without reuse. 0 means no connection.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
-)]
-#[serde(transparent)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
 /// Identifies an *incarnation*: the period of a node between two restarts or fencings (design 7.2).
 ///
 /// An incarnation owns client sessions, numbers its batches so that duplicates can be skipped, and holds the node
 /// lease.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct IncarnationId {
     pub node: NodeId,
     pub epoch: Epoch,
 }
 
 /// Identifies a client session across the cluster (design 7.1).
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionId {
     /// The incarnation of the node that the client is connected to.
     pub incarnation: IncarnationId,
