@@ -67,7 +67,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   sim              Simulate a cluster with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
   soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
   chaos            Inject faults into real clusters; 20 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
-                   faults; STORY=name for one scenario, STORY=groups:name to run it with two groups)
+                   faults; SCENARIO=name for one scenario, SCENARIO=groups:name to run it with two groups)
   disks            Run nodes on faulty disks; 15 minutes, needs root (DISKS="power-cut slow-follower" SEED=$(SEED) CUTS=10)
   seeded-bugs      Verify that the tests detect deliberate bugs, the patches in tests/mutations (BUGS=name,name;
                    SUITES=name,name runs these suites instead of each bug's test)
@@ -251,14 +251,16 @@ soak:
 		$(CARGO) test --profile fast --package trellis-tests --test long -- --nocapture --test-threads 1
 	@$(CARGO) test --profile fast --package trellis-node --test idle_hour
 
+# STORY is the former name of SCENARIO.
+SCENARIO ?= $(STORY)
+
 # A run must reach 500 acknowledged operations per second, which takes an optimized build.
 chaos:
 	@$(INSTALL) faults
 	@$(call driver,trellis-chaos)
-	@$(call driver,trellis-chaos-disk)
 	@$(SUITE_SERVER) "$$CARGO_TARGET_DIR/fast/trellis-chaos" run --binary "$$server" \
 		--results "$$BUILD_CACHE/results/chaos.jsonl" --keep "$$BUILD_CACHE/kept" --seed $(SEED) \
-		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(STORY),--story '$(STORY)') $(CHAOS)
+		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SCENARIO),--scenario '$(SCENARIO)') $(CHAOS)
 
 # All suites write their results to the same directory.
 fault-report:
@@ -289,9 +291,9 @@ seeded-bugs:
 # The slow-follower scenario needs an idle machine.
 disks:
 	@$(INSTALL) faults
-	@$(call driver,trellis-chaos-disk)
-	@$(SUITE_SERVER) mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/fast/trellis-chaos-disk" story $(DISKS) --trellis "$$server" \
-		--seed $(SEED) --rounds $(or $(CUTS),10) --out "$$BUILD_CACHE/results/disks.jsonl"
+	@$(call driver,trellis-chaos)
+	@$(SUITE_SERVER) "$$CARGO_TARGET_DIR/fast/trellis-chaos" disks $(DISKS) --binary "$$server" \
+		--seed $(SEED) --rounds $(or $(CUTS),10) --results "$$BUILD_CACHE/results/disks.jsonl"
 
 fuzz:
 	@cd crates/wire && cargo +nightly fuzz run decoder -- -max_total_time=60

@@ -4,19 +4,21 @@
 //! A [`Cluster`] owns the processes and their networks, disks and clocks. A [`Nemesis`] injects one fault into it,
 //! verifies that the fault took effect, and heals it. A [`Scenario`] is a sequence of steps, each with one nemesis or
 //! two overlapping ones. [`run_scenario`] runs it and returns a [`RunResult`], and [`report`] generates the fault
-//! report from stored results.
+//! report from stored results. A [`DiskScenario`] is a script that uses the same cluster type and result.
 //!
 //! Architecture invariant: a run never passes if a nemesis had no effect or too few operations were acknowledged.
 //! Unless it found a violation, such a run is inconclusive.
 
 mod cluster;
+mod disks;
 mod nemesis;
 pub mod report;
 pub mod result;
 mod run;
 mod scenario;
 
-pub use cluster::{Cluster, Setup};
+pub use cluster::{Cluster, Programs, Setup};
+pub use disks::{DISK_SCENARIOS, DiskScenario, DiskSettings};
 pub use nemesis::{InjectedFault, NEMESIS_KINDS, Nemesis, NemesisKind};
 pub use result::RunResult;
 pub use run::{Settings, run_scenario};

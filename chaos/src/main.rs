@@ -1,17 +1,20 @@
-//! `trellis-chaos`: runs chaos scenarios and writes the fault report.
+//! `trellis-chaos`: runs chaos and disk scenarios, and writes the fault report.
 
 use std::{
+    env,
     path::PathBuf,
     process::{Command, ExitCode},
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, bail};
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use trellis_chaos::{
-    NEMESIS_KINDS, RunResult, Scenario, Settings, report, result::RunVerdict, run_scenario,
+    DISK_SCENARIOS, DiskScenario, DiskSettings, NEMESIS_KINDS, Programs, RunResult, Scenario,
+    Settings, report, result::RunVerdict, run_scenario,
 };
+use trellis_chaos_disk::MountArgs;
 use trellis_testkit::network::Network;
 
 /// By default, the fixed scenarios run first, and then random ones until this many minutes have passed in total.
@@ -20,62 +23,94 @@ const DEFAULT_MINUTES: u64 = 20;
 /// The number of steps in a random scenario. Each step is a pair of nemeses.
 const PAIRS_PER_SCENARIO: usize = 3;
 
-/// Real clusters, broken in every way that this machine allows.
+/// Inject faults into clusters of real processes and check what their clients observe.
 #[derive(Debug, Parser)]
 #[command(name = "trellis-chaos")]
 struct Cli {
     #[command(subcommand)]
-    what: CliCommand,
+    command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum CliCommand {
-    /// Tell stories: all of them and then pairs drawn by the seed; with --minutes only pairs.
-    Run {
-        /// Draw pairs of nemeses for so long.
-        #[arg(long)]
-        minutes: Option<u64>,
-        /// What replays a run.
-        #[arg(long, default_value_t = 1)]
-        seed: u64,
-        /// Only this one: a story, a nemesis, two nemeses as A+B, or several such as A+B,C+D;
-        /// with * at the end also through HAProxy.
-        #[arg(long)]
-        story: Option<String>,
-        /// The program of the nodes.
-        #[arg(long)]
-        binary: PathBuf,
-        /// Operations that must be acknowledged in a second.
-        #[arg(long, default_value_t = 500.0)]
-        rate: f64,
-        /// The workload's profile.
-        #[arg(long, default_value = "crowded")]
-        profile: String,
-        /// A file to which each story adds a line.
-        #[arg(long)]
-        results: Option<PathBuf>,
-        /// Where histories and logs go of what is not sound.
-        #[arg(long, default_value = "chaos-kept")]
-        keep: PathBuf,
-        /// Keep those of what is sound as well.
-        #[arg(long)]
-        keep_all: bool,
-    },
-    /// Write the fault report from the results of all instruments.
+    /// Run the fixed scenarios, and then random pairs of faults.
+    Run(RunArgs),
+    /// Run the disk scenarios. They need FUSE, but no network namespaces.
+    Disks(DiskArgs),
+    /// Generate the fault report from the results of all test suites.
     Report {
-        /// The folder with their files, `*.jsonl`.
+        /// Directory that contains the result files (`*.jsonl`).
         #[arg(long)]
         results: PathBuf,
-        /// The report.
+        /// Path of the report.
         #[arg(long)]
         out: PathBuf,
     },
-    /// List stories and nemeses.
+    /// List the scenarios and nemeses.
     List,
+    /// Serve a faulty file system. A cluster starts this for each of its disks.
+    #[command(hide = true)]
+    Mount(MountArgs),
+}
+
+#[derive(Debug, Args)]
+struct RunArgs {
+    /// Run only random pairs of faults, for this many minutes.
+    #[arg(long)]
+    minutes: Option<u64>,
+    /// Seed that determines the faults.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Run only this scenario: a name from `list`, a pair of nemeses (A+B), or several steps (A+B,C+D). A trailing *
+    /// adds HAProxy.
+    #[arg(long, alias = "story")]
+    scenario: Option<String>,
+    /// Path of the server binary.
+    #[arg(long)]
+    binary: PathBuf,
+    /// Minimum number of acknowledged operations per second.
+    #[arg(long, default_value_t = 500.0)]
+    rate: f64,
+    /// Workload profile.
+    #[arg(long, default_value = "crowded")]
+    profile: String,
+    /// File to which each result is appended as a line of JSON.
+    #[arg(long)]
+    results: Option<PathBuf>,
+    /// Directory for the histories and logs of runs that do not pass.
+    #[arg(long, default_value = "chaos-kept")]
+    keep: PathBuf,
+    /// Also keep the histories and logs of runs that pass.
+    #[arg(long)]
+    keep_all: bool,
+}
+
+#[derive(Debug, Args)]
+struct DiskArgs {
+    /// Scenarios to run [default: all].
+    scenarios: Vec<String>,
+    /// Path of the server binary [default: `trellis` in this program's directory].
+    #[arg(long, alias = "trellis", env = "TRELLIS_BIN")]
+    binary: Option<PathBuf>,
+    /// Number of times that a scenario repeats its fault.
+    #[arg(long, default_value_t = 10)]
+    rounds: u32,
+    /// Seed that determines the faults.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Workload profile.
+    #[arg(long, default_value = "busy")]
+    profile: String,
+    /// Seconds for which each side of a comparison is measured.
+    #[arg(long, default_value_t = 20)]
+    seconds: u64,
+    /// File to which each result is appended as a line of JSON.
+    #[arg(long, alias = "out")]
+    results: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
-    match run(Cli::parse().what) {
+    match run(Cli::parse().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -105,96 +140,146 @@ fn run(command: CliCommand) -> Result<bool> {
                     kind.name, kind.fault_number, kind.description
                 );
             }
+            println!("\nScenarios of `disks`:");
+            for scenario in DISK_SCENARIOS {
+                println!("{:<20} {}", scenario.name, scenario.description);
+            }
             Ok(true)
         }
-        CliCommand::Run {
-            minutes,
-            seed,
-            story: scenario,
-            binary,
-            rate,
-            profile,
-            results,
-            keep,
-            keep_all,
-        } => {
-            if !Network::is_supported() {
-                bail!("network namespaces need root");
+        CliCommand::Run(args) => run_chaos(args),
+        CliCommand::Disks(args) => run_disks(args),
+        CliCommand::Mount(args) => trellis_chaos_disk::serve(args).map(|()| true),
+    }
+}
+
+fn run_chaos(args: RunArgs) -> Result<bool> {
+    if !Network::is_supported() {
+        bail!("network namespaces need root");
+    }
+    let settings = Settings {
+        programs: Programs {
+            server: args.binary.canonicalize().context("--binary")?,
+            disk: env::current_exe()?,
+        },
+        profile: args.profile,
+        rate_min: args.rate,
+        commit: git_commit(),
+        keep_dir: args.keep,
+        keep_all: args.keep_all,
+    };
+    let seed = args.seed;
+    let scenario = args.scenario.as_deref().map(Scenario::named).transpose()?;
+    let replay_options = match (&scenario, args.minutes) {
+        (Some(scenario), _) => format!(" SCENARIO='{}'", scenario.name),
+        (None, Some(minutes)) => format!(" MINUTES={minutes}"),
+        (None, None) => String::new(),
+    };
+    println!("seed {seed}, commit {}", settings.commit);
+    println!("replay: make chaos SEED={seed}{replay_options}");
+    let mut runner = Runner::new(args.results);
+    match (scenario, args.minutes) {
+        (Some(scenario), _) => runner.run(&scenario, seed, &settings)?,
+        (None, Some(minutes)) => runner.run_random(seed, minutes, &settings)?,
+        (None, None) => {
+            for scenario in Scenario::fixed() {
+                runner.run(&scenario, seed, &settings)?;
             }
-            let settings = Settings {
-                binary: binary.canonicalize().context("--binary")?,
-                profile,
-                rate_min: rate,
-                commit: git_commit(),
-                keep_dir: keep,
-                keep_all,
-            };
-            let scenario = scenario.map(|name| Scenario::named(&name)).transpose()?;
-            let replay_options = match (&scenario, minutes) {
-                (Some(scenario), _) => format!(" STORY='{}'", scenario.name),
-                (None, Some(minutes)) => format!(" MINUTES={minutes}"),
-                (None, None) => String::new(),
-            };
-            println!("seed {seed}, commit {}", settings.commit);
-            println!("replay: make chaos SEED={seed}{replay_options}");
-            let mut runner = Runner {
-                settings,
-                results_file: results,
-                results: Vec::new(),
-                started_at: Instant::now(),
-            };
-            match (scenario, minutes) {
-                (Some(scenario), _) => runner.run(&scenario, seed)?,
-                (None, Some(minutes)) => {
-                    runner.run_random(seed, Duration::from_secs(60 * minutes))?
-                }
-                (None, None) => {
-                    for scenario in Scenario::fixed() {
-                        runner.run(&scenario, seed)?;
-                    }
-                    runner.run_random(seed, Duration::from_secs(60 * DEFAULT_MINUTES))?;
-                }
-            }
-            Ok(runner.print_summary())
+            runner.run_random(seed, DEFAULT_MINUTES, &settings)?;
         }
     }
+    runner.print_totals();
+    runner.print_rates(settings.rate_min);
+    Ok(runner.all_passed())
+}
+
+fn run_disks(args: DiskArgs) -> Result<bool> {
+    let scenarios: Vec<&DiskScenario> = if args.scenarios.is_empty() {
+        DISK_SCENARIOS.iter().collect()
+    } else {
+        args.scenarios
+            .iter()
+            .map(|name| DiskScenario::named(name))
+            .collect::<Result<_>>()?
+    };
+    let own_program = env::current_exe()?;
+    let settings = DiskSettings {
+        programs: Programs {
+            server: args
+                .binary
+                .unwrap_or_else(|| own_program.with_file_name("trellis")),
+            disk: own_program,
+        },
+        profile: args.profile,
+        rounds: args.rounds,
+        seconds: args.seconds,
+        commit: git_commit(),
+    };
+    let mut runner = Runner::new(args.results);
+    for scenario in scenarios {
+        runner.announce(scenario.name, args.seed);
+        println!("  {}", scenario.description);
+        runner.record(scenario.run(args.seed, &settings)?)?;
+    }
+    runner.print_totals();
+    Ok(runner.all_passed())
 }
 
 /// Runs scenarios one after another and collects their results.
 struct Runner {
-    settings: Settings,
     results_file: Option<PathBuf>,
     results: Vec<RunResult>,
     started_at: Instant,
 }
 
 impl Runner {
-    fn run(&mut self, scenario: &Scenario, seed: u64) -> Result<()> {
-        let elapsed_seconds = self.started_at.elapsed().as_secs();
-        println!(
-            "[{:>2}:{:02}] {} (seed {seed})",
-            elapsed_seconds / 60,
-            elapsed_seconds % 60,
-            scenario.name
-        );
-        let result = run_scenario(scenario, seed, &self.settings, &mut |line| {
+    fn new(results_file: Option<PathBuf>) -> Self {
+        Self {
+            results_file,
+            results: Vec::new(),
+            started_at: Instant::now(),
+        }
+    }
+
+    fn run(&mut self, scenario: &Scenario, seed: u64, settings: &Settings) -> Result<()> {
+        self.announce(&scenario.name, seed);
+        self.record(run_scenario(scenario, seed, settings, &mut |line| {
             println!("{line}")
-        })?;
+        })?)
+    }
+
+    fn announce(&self, scenario: &str, seed: u64) {
+        let elapsed = self.started_at.elapsed().as_secs();
         println!(
-            "  {:?}: {} acknowledged ({:.0} a second), {} unknown",
+            "[{:>2}:{:02}] {scenario} (seed {seed})",
+            elapsed / 60,
+            elapsed % 60
+        );
+    }
+
+    /// Prints a result and stores it.
+    fn record(&mut self, result: RunResult) -> Result<()> {
+        println!(
+            "  {}: {} acknowledged ({:.0} per second), {} unknown",
             result.verdict,
             result.acknowledged,
             result.rate(),
             result.unknown
         );
-        for reason in &result.why {
-            println!("  {reason}");
+        if !result.measurements.is_empty() {
+            println!(
+                "  measurements: {}",
+                serde_json::to_string(&result.measurements)?
+            );
         }
-        if result.verdict != RunVerdict::Sound {
+        for reason in &result.reasons {
+            // `cargo xtask seeded-bugs` searches the output for this prefix.
+            println!("  reason: {reason}");
+        }
+        if result.verdict != RunVerdict::Passed {
             println!("  replay: {}", result.replay_command());
         }
         if let Some(kept) = &result.kept {
-            println!("  history and logs: {}", kept.display());
+            println!("  saved in {}", kept.display());
         }
         if let Some(results_file) = &self.results_file {
             result.append_to(results_file)?;
@@ -203,19 +288,25 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs random scenarios, generated from `seed`, until `time_limit` has passed since the runner started.
-    fn run_random(&mut self, seed: u64, time_limit: Duration) -> Result<()> {
+    /// Runs random scenarios, generated from `seed`, until `minutes` have passed since the runner started.
+    fn run_random(&mut self, seed: u64, minutes: u64, settings: &Settings) -> Result<()> {
+        let time_limit = Duration::from_secs(60 * minutes);
         let mut random = StdRng::seed_from_u64(seed);
         while self.started_at.elapsed() <= time_limit {
             let scenario = Scenario::random(PAIRS_PER_SCENARIO, &mut random);
             let seed = random.random_range(1..1_000_000);
-            self.run(&scenario, seed)?;
+            self.run(&scenario, seed, settings)?;
         }
         Ok(())
     }
 
-    /// Prints the totals and returns whether all runs passed.
-    fn print_summary(&self) -> bool {
+    fn all_passed(&self) -> bool {
+        self.results
+            .iter()
+            .all(|result| result.verdict == RunVerdict::Passed)
+    }
+
+    fn print_totals(&self) {
         let count = |verdict| {
             self.results
                 .iter()
@@ -225,12 +316,16 @@ impl Runner {
         let faults: usize = self.results.iter().map(|result| result.faults.len()).sum();
         let acknowledged: u64 = self.results.iter().map(|result| result.acknowledged).sum();
         println!(
-            "{} stories, {faults} faults, {acknowledged} acknowledged operations: {} sound, {} broken, {} rejected",
+            "{} scenarios, {faults} faults, {acknowledged} acknowledged operations: {} passed, {} failed, {} inconclusive",
             self.results.len(),
-            count(RunVerdict::Sound),
-            count(RunVerdict::Broken),
-            count(RunVerdict::Rejected)
+            count(RunVerdict::Passed),
+            count(RunVerdict::Failed),
+            count(RunVerdict::Inconclusive)
         );
+    }
+
+    fn print_rates(&self, rate_min: f64) {
+        let acknowledged: u64 = self.results.iter().map(|result| result.acknowledged).sum();
         let seconds: f64 = self.results.iter().map(|result| result.seconds).sum();
         let outage_seconds: f64 = self
             .results
@@ -240,20 +335,19 @@ impl Runner {
         let outage_replies: u64 = self
             .results
             .iter()
-            .map(|result| result.outage_answers)
+            .map(|result| result.outage_replies)
             .sum();
         let lowest_rate = self.results.iter().map(RunResult::rate).reduce(f64::min);
         println!(
-            "{:.0} minutes of load, {:.0} operations acknowledged a second; while somebody could {:.0}, in the slowest story {:.0} \
-             ({:.0} are demanded)",
+            "{:.0} minutes of load, {:.0} acknowledged operations per second; {:.0} excluding outages, {:.0} in the slowest scenario \
+             (minimum {:.0})",
             seconds / 60.0,
             acknowledged as f64 / seconds.max(1.0),
             acknowledged.saturating_sub(outage_replies) as f64
                 / (seconds - outage_seconds).max(1.0),
             lowest_rate.unwrap_or(0.0),
-            self.settings.rate_min
+            rate_min
         );
-        count(RunVerdict::Sound) == self.results.len()
     }
 }
 

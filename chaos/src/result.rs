@@ -1,23 +1,27 @@
-//! The result of a chaos run, which is the input of the fault report.
+//! The result of a run, which is the input of the fault report.
+//!
+//! Stored results must remain readable, so `serde(rename)` keeps the names under which they were first written.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fmt, fs,
     io::{self, Write as _},
     path::{Path, PathBuf},
 };
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use trellis_checker::history::{self, Nanos, Record};
 
 /// The result of one run of a scenario, stored as one line of JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunResult {
-    /// The test suite: `chaos`, or `disks` for a result of `trellis-chaos-disk`.
-    pub instrument: String,
+    #[serde(rename = "instrument")]
+    pub suite: Suite,
     /// The name of the scenario.
-    pub story: String,
+    #[serde(rename = "story")]
+    pub scenario: String,
     /// Whether some clients connected through HAProxy.
     #[serde(default)]
     pub balanced: bool,
@@ -29,18 +33,22 @@ pub struct RunResult {
     pub managed: BTreeMap<String, u64>,
     /// The seed that repeats the run's faults.
     pub seed: u64,
+    /// The value of `--rounds`, for a disk scenario.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rounds: Option<u32>,
     /// The version of the server binary, followed by the Git commit of the source.
     pub version: String,
     /// The start time, in seconds since the Unix epoch.
-    pub at: u64,
-    /// How long the workload ran, in seconds.
+    #[serde(rename = "at")]
+    pub started_at: u64,
+    /// How long the workload ran, or the whole of a disk scenario, in seconds.
     pub seconds: f64,
     /// The part of `seconds` for which no minimum rate is required. It covers the steps whose faults are meant to stop
     /// or slow the service, and those whose two faults together affected a majority.
     pub outage_seconds: f64,
     /// The number of replies during `outage_seconds`.
-    #[serde(default)]
-    pub outage_answers: u64,
+    #[serde(default, rename = "outage_answers")]
+    pub outage_replies: u64,
     /// The number of operations that were acknowledged.
     pub acknowledged: u64,
     /// The number of operations whose outcome the client never learned.
@@ -51,9 +59,24 @@ pub struct RunResult {
     pub faults: Vec<FaultRecord>,
     pub verdict: RunVerdict,
     /// The reasons why the run did not pass.
-    pub why: Vec<String>,
+    #[serde(rename = "why")]
+    pub reasons: Vec<String>,
     /// The directory in which the history and the logs were saved, if the run did not pass or `--keep-all` was given.
+    /// A disk scenario saves only its history, and this is the path of that file.
     pub kept: Option<PathBuf>,
+    /// The measurements of a disk scenario, by name.
+    #[serde(default, rename = "figures", skip_serializing_if = "Map::is_empty")]
+    pub measurements: Map<String, Value>,
+}
+
+/// The kind of scenario that produced a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Suite {
+    /// A sequence of nemeses, run by `make chaos`.
+    Chaos,
+    /// A disk scenario, run by `make disks`.
+    Disks,
 }
 
 /// One injected fault.
@@ -61,44 +84,91 @@ pub struct RunResult {
 pub struct FaultRecord {
     /// The fault's number in the fault report.
     pub fault: u32,
-    /// The name of the nemesis.
+    /// The name of the nemesis, or of the disk scenario.
     pub kind: String,
     /// The name of the other nemesis, if the fault was one of a pair.
-    pub with: Option<String>,
+    #[serde(rename = "with")]
+    pub paired_with: Option<String>,
     /// A description of the effect that the nemesis observed.
-    pub seen: String,
+    #[serde(rename = "seen")]
+    pub observation: String,
     /// The names of the affected nodes.
     pub nodes: Vec<String>,
-    /// When the injection began, on the history's clock.
+    /// When the injection began, on the history's clock. It is zero if there is no history.
     pub from: Nanos,
     /// When all nodes were ready again, or `Nanos::MAX` if the step ended with an error.
     pub to: Nanos,
-    /// The longest time between `from` and `to` without an acknowledgement on the unaffected nodes. If those
-    /// acknowledged nothing in that time, all nodes count.
+    /// The longest time between `from` and `to` without an acknowledgement on the unaffected nodes. If all nodes were
+    /// affected, all count. It is zero if there is no history.
     pub gap_ms: u64,
 }
 
 /// Whether a run passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
 pub enum RunVerdict {
-    /// Passed: the faults took effect, enough operations were acknowledged, and no invariant was violated.
-    Sound,
-    /// Failed: an invariant was violated, or the cluster did not recover.
-    Broken,
-    /// Inconclusive: no violation was found, but a nemesis failed or the workload did too little, for example.
-    Rejected,
+    /// The faults took effect, enough operations were acknowledged, and no invariant was violated.
+    #[serde(rename = "sound")]
+    Passed,
+    /// An invariant was violated, or the cluster did not recover.
+    #[serde(rename = "broken")]
+    Failed,
+    /// No violation was found, but a nemesis failed or the workload did too little, for example.
+    #[serde(rename = "rejected")]
+    Inconclusive,
+}
+
+impl fmt::Display for RunVerdict {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Passed => "passed",
+            Self::Failed => "failed",
+            Self::Inconclusive => "inconclusive",
+        })
+    }
 }
 
 impl RunResult {
+    /// Creates the result of a run that has shown nothing yet, and so is inconclusive.
+    pub(crate) fn new(suite: Suite, scenario: &str, seed: u64) -> Self {
+        Self {
+            suite,
+            scenario: scenario.to_owned(),
+            balanced: false,
+            groups: false,
+            managed: BTreeMap::new(),
+            seed,
+            rounds: None,
+            version: String::new(),
+            started_at: 0,
+            seconds: 0.0,
+            outage_seconds: 0.0,
+            outage_replies: 0,
+            acknowledged: 0,
+            unknown: 0,
+            invariants: Vec::new(),
+            faults: Vec::new(),
+            verdict: RunVerdict::Inconclusive,
+            reasons: Vec::new(),
+            kept: None,
+            measurements: Map::new(),
+        }
+    }
+
     /// Returns the shell command that repeats the run.
     pub fn replay_command(&self) -> String {
-        format!("make chaos SEED={} STORY='{}'", self.seed, self.story)
+        let (seed, scenario) = (self.seed, &self.scenario);
+        match (self.suite, self.rounds) {
+            (Suite::Chaos, _) => format!("make chaos SEED={seed} SCENARIO='{scenario}'"),
+            (Suite::Disks, None) => format!("make disks SEED={seed} DISKS={scenario}"),
+            (Suite::Disks, Some(rounds)) => {
+                format!("make disks SEED={seed} DISKS={scenario} CUTS={rounds}")
+            }
+        }
     }
 
     /// Returns the number of acknowledged operations per second, excluding outages.
     pub fn rate(&self) -> f64 {
-        let acknowledged = self.acknowledged.saturating_sub(self.outage_answers);
+        let acknowledged = self.acknowledged.saturating_sub(self.outage_replies);
         acknowledged as f64 / (self.seconds - self.outage_seconds).max(1.0)
     }
 
@@ -152,22 +222,27 @@ impl AckTimes {
         Ok(ack_times)
     }
 
-    /// Returns the longest time between `from` and `to` without an acknowledgement on any node outside `excluded`. If
-    /// those nodes acknowledged nothing in that time, it considers all nodes instead.
-    pub(crate) fn longest_gap(&self, excluded: &BTreeSet<String>, from: Nanos, to: Nanos) -> Nanos {
-        let times_of = |include: &dyn Fn(&String) -> bool| {
-            let nodes = self.0.iter().filter(|(node, _)| include(node));
-            let mut times: Vec<Nanos> = nodes
-                .flat_map(|(_, times)| times.iter().copied())
-                .filter(|t| (from..=to).contains(t))
-                .collect();
-            times.sort_unstable();
-            times
-        };
-        let mut times = times_of(&|node| !excluded.contains(node));
-        if times.is_empty() {
-            times = times_of(&|_| true);
+    /// Computes [`FaultRecord::gap_ms`] for each fault.
+    pub(crate) fn set_gaps(&self, faults: &mut [FaultRecord]) {
+        for fault in faults {
+            let affected = fault.nodes.iter().cloned().collect();
+            fault.gap_ms = self.longest_gap(&affected, fault.from, fault.to) / 1_000_000;
         }
+    }
+
+    /// Returns the longest time between `from` and `to` without an acknowledgement on any node outside `excluded`. If
+    /// no such node served clients during the whole run, it considers all nodes instead.
+    fn longest_gap(&self, excluded: &BTreeSet<String>, from: Nanos, to: Nanos) -> Nanos {
+        let all_excluded = self.0.keys().all(|node| excluded.contains(node));
+        let nodes = self
+            .0
+            .iter()
+            .filter(|(node, _)| all_excluded || !excluded.contains(*node));
+        let mut times: Vec<Nanos> = nodes
+            .flat_map(|(_, times)| times.iter().copied())
+            .filter(|t| (from..=to).contains(t))
+            .collect();
+        times.sort_unstable();
         let gap_ends = times.iter().copied().chain([to]);
         let gap_starts = [from].into_iter().chain(times.iter().copied());
         gap_starts
@@ -194,5 +269,33 @@ mod tests {
         assert_eq!(ack_times.longest_gap(&excluding("a"), 15, 70), 25);
         assert_eq!(ack_times.longest_gap(&excluding("c"), 15, 70), 20);
         assert_eq!(ack_times.longest_gap(&excluding("b"), 20, 95), 70);
+        assert_eq!(
+            ack_times.longest_gap(&excluding("b"), 30, 70),
+            40,
+            "the unaffected node acknowledged nothing"
+        );
+        let all = BTreeSet::from(["a".to_owned(), "b".to_owned()]);
+        assert_eq!(ack_times.longest_gap(&all, 30, 70), 20);
+    }
+
+    #[test]
+    fn a_stored_result_is_read_and_written_with_the_same_names() {
+        let stored = serde_json::json!({
+            "instrument": "disks", "story": "power-cut", "seed": 1, "version": "", "at": 2, "seconds": 3.0,
+            "outage_seconds": 0.0, "acknowledged": 4, "unknown": 5, "invariants": ["I1"], "verdict": "sound",
+            "why": [], "kept": null, "figures": { "power_cuts": 1 },
+            "faults": [{
+                "fault": 31, "kind": "power-cut", "with": null, "seen": "", "nodes": [], "from": 0, "to": 1, "gap_ms": 0
+            }]
+        });
+        let result: RunResult = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(
+            (result.suite, result.verdict),
+            (Suite::Disks, RunVerdict::Passed)
+        );
+        let written = serde_json::to_value(result).unwrap();
+        for (name, value) in stored.as_object().unwrap() {
+            assert_eq!(written.get(name), Some(value), "{name}");
+        }
     }
 }

@@ -9,7 +9,6 @@
 //! result.
 
 use std::{
-    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     thread,
@@ -26,9 +25,9 @@ use trellis_checker::{
 use trellis_testkit::recording::Recording;
 
 use crate::{
-    cluster::{Cluster, READY_TIMEOUT, node_name},
+    cluster::{Cluster, Programs, READY_TIMEOUT, node_name},
     nemesis::{Nemesis, NemesisKind},
-    result::{AckTimes, FaultRecord, RunResult, RunVerdict},
+    result::{AckTimes, FaultRecord, RunResult, RunVerdict, Suite},
     scenario::{Scenario, Step},
 };
 
@@ -44,8 +43,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// The settings that apply to all scenarios of one invocation.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The path of the server binary.
-    pub binary: PathBuf,
+    pub programs: Programs,
     /// The name of the workload profile.
     pub profile: String,
     /// The minimum number of acknowledged operations per second, averaged over the time without outages.
@@ -71,7 +69,7 @@ pub fn run_scenario(
     log: &mut dyn FnMut(&str),
 ) -> Result<RunResult> {
     let started_at = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let mut cluster = Cluster::launch(&settings.binary, scenario.setup())?;
+    let mut cluster = Cluster::launch(&settings.programs, scenario.setup())?;
     let version = cluster.status(0)?["version"]
         .as_str()
         .unwrap_or("?")
@@ -101,32 +99,23 @@ pub fn run_scenario(
     run.finish(&mut failures);
     let verdict = check(history::read_file(&history)?)?;
     let mut result = RunResult {
-        instrument: "chaos".to_owned(),
-        story: scenario.name.clone(),
         balanced: scenario.load_balanced,
         groups: scenario.setup().sharded,
         managed: verdict.coverage.managed.clone(),
-        seed,
         version: format!("{version} ({})", settings.commit),
-        at: started_at,
+        started_at,
         seconds: duration.as_secs_f64(),
         outage_seconds: run.outage_time.as_secs_f64(),
-        outage_answers: run.outage_replies,
+        outage_replies: run.outage_replies,
         acknowledged: verdict.coverage.acknowledged,
         unknown: verdict.coverage.unknown,
         invariants: checked_invariants(scenario),
         faults: run.faults,
-        verdict: RunVerdict::Sound,
-        why: Vec::new(),
-        kept: None,
+        ..RunResult::new(Suite::Chaos, &scenario.name, seed)
     };
-    let ack_times = AckTimes::from_history(&history)?;
-    for fault in &mut result.faults {
-        let affected: BTreeSet<String> = fault.nodes.iter().cloned().collect();
-        fault.gap_ms = ack_times.longest_gap(&affected, fault.from, fault.to) / 1_000_000;
-    }
+    AckTimes::from_history(&history)?.set_gaps(&mut result.faults);
     set_verdict(&mut result, &verdict, failures, settings.rate_min);
-    if result.verdict != RunVerdict::Sound || settings.keep_all {
+    if result.verdict != RunVerdict::Passed || settings.keep_all {
         // A name that lists many steps can be too long for a directory name.
         let name: String = scenario.name.chars().take(100).collect();
         let kept_dir = settings
@@ -204,7 +193,7 @@ impl ScenarioRun<'_> {
             thread::sleep(nemesis.duration());
             let healed = nemesis.heal(&mut self.cluster, &mut self.random);
             healed
-                .with_context(|| format!("{} ends", kind.name))
+                .with_context(|| format!("cannot heal {}", kind.name))
                 .map_err(StepError::Nemesis)?;
             inner = Some(fault_index);
         } else {
@@ -213,7 +202,7 @@ impl ScenarioRun<'_> {
         self.cluster.select_group(group);
         let healed = outer.heal(&mut self.cluster, &mut self.random);
         healed
-            .with_context(|| format!("{} ends", step.outer.name))
+            .with_context(|| format!("cannot heal {}", step.outer.name))
             .map_err(StepError::Nemesis)?;
         let ready_after = self
             .cluster
@@ -231,9 +220,13 @@ impl ScenarioRun<'_> {
             self.outage_replies += replies;
         }
         let rate = replies as f64 / start.elapsed().as_secs_f64();
-        let note = if is_outage { ", none demanded" } else { "" };
+        let note = if is_outage {
+            ", no minimum applies"
+        } else {
+            ""
+        };
         (self.log)(&format!(
-            "    all ready {:.1} s after the end; {rate:.0} answers a second meanwhile{note}",
+            "    all ready {:.1} s after healing; {rate:.0} replies per second during the step{note}",
             ready_after.as_secs_f64()
         ));
         thread::sleep(SETTLE_TIME);
@@ -250,15 +243,15 @@ impl ScenarioRun<'_> {
         let from = self.now();
         let injected = nemesis
             .inject(&mut self.cluster, &mut self.random)
-            .with_context(|| format!("{} begins", kind.name))
+            .with_context(|| format!("cannot inject {}", kind.name))
             .map_err(StepError::Nemesis)?;
         self.cluster.mark_affected(&injected.nodes);
         (self.log)(&format!("  {}: {}", kind.name, injected.observation));
         let fault = FaultRecord {
             fault: kind.fault_number,
             kind: kind.name.to_owned(),
-            with: paired_with.map(|kind| kind.name.to_owned()),
-            seen: injected.observation,
+            paired_with: paired_with.map(|kind| kind.name.to_owned()),
+            observation: injected.observation,
             nodes: injected.nodes.into_iter().map(node_name).collect(),
             from,
             to: Nanos::MAX,
@@ -300,14 +293,16 @@ impl ScenarioRun<'_> {
         if let Some(workload) = self.cluster.workload()
             && let Err(error) = workload.finish()
         {
-            failures.inconclusive.push(format!("the history: {error}"));
+            failures
+                .inconclusive
+                .push(format!("cannot finish the history: {error}"));
         }
     }
 
     /// Drains the remaining jobs, waits until the members' digests are equal, and records their final states.
     fn drain_and_compare(&mut self) -> Result<()> {
         self.cluster.wait_until_ready(READY_TIMEOUT)?;
-        let workload = self.cluster.workload().context("no load")?;
+        let workload = self.cluster.workload().context("no workload is attached")?;
         let drained = workload.drain(DRAIN_TIMEOUT);
         (self.log)(&format!("  drained: {drained}"));
         // A node with a damaged data directory may have detected the damage only while draining.
@@ -316,7 +311,7 @@ impl ScenarioRun<'_> {
             .cluster
             .wait_for_equal_digests(READY_TIMEOUT)
             .context("I11")?;
-        (self.log)(&format!("  all nodes hold {digest}"));
+        (self.log)(&format!("  all nodes have the digest {digest}"));
         let non_members: Vec<_> = self
             .cluster
             .non_members()
@@ -324,7 +319,7 @@ impl ScenarioRun<'_> {
             .map(node_name)
             .collect();
         let non_member_names: Vec<_> = non_members.iter().map(String::as_str).collect();
-        let workload = self.cluster.workload().context("no load")?;
+        let workload = self.cluster.workload().context("no workload is attached")?;
         workload
             .record_final_states(&non_member_names, READY_TIMEOUT)
             .map_err(Error::msg)
@@ -387,16 +382,16 @@ fn set_verdict(result: &mut RunResult, verdict: &Verdict, failures: Failures, ra
         let actual_rate = result.rate();
         if actual_rate < rate_min {
             inconclusive.push(format!(
-                "{actual_rate:.0} operations were acknowledged in a second; at least {rate_min:.0} are demanded"
+                "{actual_rate:.0} operations per second were acknowledged; the minimum is {rate_min:.0}"
             ));
         }
     }
     result.verdict = match (violations.is_empty(), inconclusive.is_empty()) {
-        (false, _) => RunVerdict::Broken,
-        (true, false) => RunVerdict::Rejected,
-        (true, true) => RunVerdict::Sound,
+        (false, _) => RunVerdict::Failed,
+        (true, false) => RunVerdict::Inconclusive,
+        (true, true) => RunVerdict::Passed,
     };
-    result.why = violations.into_iter().chain(inconclusive).collect();
+    result.reasons = violations.into_iter().chain(inconclusive).collect();
 }
 
 #[cfg(test)]
@@ -407,27 +402,16 @@ mod tests {
 
     fn run_verdict(verdict: &Verdict, failures: Failures, acknowledged: u64) -> RunVerdict {
         let mut result = RunResult {
-            instrument: "chaos".to_owned(),
-            story: "kills".to_owned(),
-            balanced: false,
-            groups: false,
-            managed: Default::default(),
-            seed: 1,
-            version: String::new(),
-            at: 0,
             seconds: 70.0,
             outage_seconds: 10.0,
-            outage_answers: 0,
             acknowledged,
-            unknown: 0,
-            invariants: Vec::new(),
-            faults: Vec::new(),
-            verdict: RunVerdict::Sound,
-            why: Vec::new(),
-            kept: None,
+            ..RunResult::new(Suite::Chaos, "kills", 1)
         };
         set_verdict(&mut result, verdict, failures, 500.0);
-        assert_eq!(result.why.is_empty(), result.verdict == RunVerdict::Sound);
+        assert_eq!(
+            result.reasons.is_empty(),
+            result.verdict == RunVerdict::Passed
+        );
         result.verdict
     }
 
@@ -451,11 +435,11 @@ mod tests {
         };
         assert_eq!(
             run_verdict(&clean, Failures::default(), 30_000),
-            RunVerdict::Sound
+            RunVerdict::Passed
         );
         assert_eq!(
             run_verdict(&clean, Failures::default(), 29_000),
-            RunVerdict::Rejected,
+            RunVerdict::Inconclusive,
             "the run needs 500 operations per second for 60 seconds"
         );
         assert_eq!(
@@ -464,7 +448,7 @@ mod tests {
                 Failures::default(),
                 30_000
             ),
-            RunVerdict::Broken
+            RunVerdict::Failed
         );
     }
 
@@ -473,9 +457,12 @@ mod tests {
         let clean = checker_verdict(Vec::new());
         let mut failures = Failures::default();
         failures.add(StepError::Nemesis(Error::msg("no packet was dropped")));
-        assert_eq!(run_verdict(&clean, failures, 30_000), RunVerdict::Rejected);
+        assert_eq!(
+            run_verdict(&clean, failures, 30_000),
+            RunVerdict::Inconclusive
+        );
         let mut failures = Failures::default();
         failures.add(StepError::Cluster(Error::msg("node-1 is not ready")));
-        assert_eq!(run_verdict(&clean, failures, 30_000), RunVerdict::Broken);
+        assert_eq!(run_verdict(&clean, failures, 30_000), RunVerdict::Failed);
     }
 }

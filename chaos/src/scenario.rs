@@ -1,4 +1,4 @@
-//! Scenarios, which list the faults of a run: the predefined ones, those parsed from `--story`, and random ones.
+//! Scenarios, which list the faults of a run: the predefined ones, those parsed from `--scenario`, and random ones.
 
 use std::fmt;
 
@@ -44,7 +44,7 @@ impl From<NemesisKind> for Step {
 /// A sequence of steps that run on one cluster, with a fault-free pause after each.
 #[derive(Clone)]
 pub struct Scenario {
-    /// The name that `--story` accepts.
+    /// The name that `--scenario` accepts.
     pub name: String,
     pub steps: Vec<Step>,
     /// Whether some clients connect through HAProxy.
@@ -148,8 +148,8 @@ impl Scenario {
             let scenarios: Vec<_> = Self::fixed().into_iter().map(|fixed| fixed.name).collect();
             let kinds: Vec<_> = NEMESIS_KINDS.iter().map(|kind| kind.name).collect();
             bail!(
-                "--story is {name:?}; allowed are {}, and each of {} (or two of these, A+B, or several such, A+B,C+D; \
-                 with * at the end through HAProxy as well, with {GROUPS_PREFIX} before it with two groups of nodes)",
+                "unknown scenario {name:?}; expected one of {}, or one of the nemeses {} (or a pair, A+B, or several steps, A+B,C+D; \
+                 a trailing * adds HAProxy, and the prefix {GROUPS_PREFIX} selects two groups)",
                 scenarios.join(", "),
                 kinds.join(", ")
             )
@@ -162,9 +162,7 @@ impl Scenario {
         };
         let setup = scenario.setup();
         if setup.small_volumes && setup.faulty_disks {
-            bail!(
-                "--story is {name:?}: a disk is a small one or a treacherous one; allowed is one of both kinds in a story"
-            );
+            bail!("invalid scenario {name:?}: it needs both small volumes and faulty disks");
         }
         Ok(scenario)
     }
@@ -340,7 +338,7 @@ mod tests {
         ] {
             let error = Scenario::named(name).err().expect(name).to_string();
             assert!(
-                error.contains(&format!("{name:?}; allowed are kills,")),
+                error.contains(&format!("{name:?}; expected one of kills,")),
                 "{error}"
             );
         }

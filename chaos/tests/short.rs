@@ -2,7 +2,7 @@
 
 use std::env;
 
-use trellis_chaos::{Scenario, Settings, result::RunVerdict, run_scenario};
+use trellis_chaos::{Programs, Scenario, Settings, result::RunVerdict, run_scenario};
 use trellis_testkit::process::trellis_binary;
 
 /// The minimum number of acknowledged operations per second. It is low enough for a test build on a busy machine.
@@ -15,7 +15,10 @@ fn assert_passes(name: &str) {
         "replay: CHAOS_SEED={seed} sh tests/scripts/cargo.sh nextest run -p trellis-chaos --test short"
     );
     let settings = Settings {
-        binary: trellis_binary().expect("the binary was built"),
+        programs: Programs {
+            server: trellis_binary().expect("the binary was built"),
+            disk: env!("CARGO_BIN_EXE_trellis-chaos").into(),
+        },
         profile: "busy".to_owned(),
         rate_min: RATE_MIN,
         commit: String::new(),
@@ -25,7 +28,7 @@ fn assert_passes(name: &str) {
     let scenario = Scenario::named(name).expect("the scenario exists");
     let result = run_scenario(&scenario, seed, &settings, &mut |line| println!("{line}"));
     let result = result.expect("the scenario can be run");
-    assert_eq!(result.verdict, RunVerdict::Sound, "{result:#?}");
+    assert_eq!(result.verdict, RunVerdict::Passed, "{result:#?}");
 }
 
 #[test]

@@ -19,20 +19,20 @@ use crate::{
 
 /// The syntax of the commands, as returned by `help`.
 pub const HELP: [&str; 14] = [
-    "on OPERATION EFFECT [path=PATTERN] [after=N] [times=N] [chance=PERMILLE] [seed=N]: a rule; answers its number",
-    "   OPERATION: read, write, sync, create, open, any; PATTERN from the mount point, * is any run of characters",
-    "   EFFECT: fail EIO|ENOSPC|EROFS|EDQUOT, delay MS, hang SECONDS, slow FACTOR (of its own time)",
-    "   EFFECT of sync: lie (yes, and nothing is durable); of write: lose, misdirect (a page further on), short (half)",
-    "off N|all: ends a rule, or all; what hangs by it goes on",
-    "cut [keep=nothing|prefix|pages] [names=nothing|prefix] [seed=N]: the power goes and comes back; answers what is lost",
-    "   keep: of unsynced bytes nothing survives, the first written (torn at any byte), or any of the pages",
-    "   names: of unsynced changes of names nothing survives, or those that were done first",
-    "names strict|journal: names are durable when their folder is synced, or (as at first) with any later sync",
-    "room BYTES|all: the disk holds so many bytes, or as many as the one beneath; df shows it",
-    "flip PATH OFFSET BIT: turns over one bit of a file",
-    "sync: everything is durable now",
-    "counters: what happened, what is not durable, how often each rule struck, files by size",
-    "end: unmounts and ends; help: this",
+    "on OPERATION EFFECT [path=PATTERN] [after=N] [times=N] [chance=PERMILLE] [seed=N]: add a rule and return its number",
+    "   OPERATION: read, write, sync, create, open, any; PATTERN is relative to the mount point, and * matches any characters",
+    "   EFFECT: fail EIO|ENOSPC|EROFS|EDQUOT, delay MS, hang SECONDS, slow FACTOR (multiplies the duration)",
+    "   EFFECT for sync: lie (succeeds without syncing); for write: lose, misdirect (by one page), short (writes half)",
+    "off N|all: remove one rule or all rules, and resume the operations that they delay",
+    "cut [keep=nothing|prefix|pages] [names=nothing|prefix] [seed=N]: simulate a power cut and return what was lost",
+    "   keep: which unsynced data survives: none, the earliest writes (the last may be torn), or random pages",
+    "   names: which unsynced changes to directory entries survive: none, or the earliest",
+    "names strict|journal: directory entries become durable when their directory is synced, or with any sync (default)",
+    "room BYTES|all: set the capacity, or use that of the real disk; df shows it",
+    "flip PATH OFFSET BIT: flip one bit of a file",
+    "sync: make everything durable",
+    "counters: return the I/O counters, the amount of unsynced data, and the hits of each rule",
+    "end: unmount and exit; help: return this text",
 ];
 
 /// Starts a thread that accepts control connections until the process exits. The command `end` calls `on_end`.
@@ -43,7 +43,7 @@ pub fn serve(
 ) -> std::io::Result<()> {
     let on_end = Arc::new(on_end);
     thread::Builder::new()
-        .name("disk-orders".to_owned())
+        .name("disk-control".to_owned())
         .spawn(move || {
             for stream in listener.incoming().flatten() {
                 let (fs, on_end) = (fs.clone(), on_end.clone());
@@ -108,7 +108,7 @@ pub fn execute(fs: &FaultyFs, line: &str) -> Result<Value, String> {
                     Some(("names", "nothing")) => entries = KeepEntries::Nothing,
                     Some(("names", "prefix")) => entries = KeepEntries::Prefix,
                     Some(("seed", number)) => seed = parse_number(number)?,
-                    _ => return Err(format!("{word:?}; see help")),
+                    _ => return Err(format!("unknown option {word:?}; see help")),
                 }
             }
             let mut disk = fs.disk.lock();
@@ -122,7 +122,11 @@ pub fn execute(fs: &FaultyFs, line: &str) -> Result<Value, String> {
             let rule = match arguments {
                 "strict" => EntrySyncMode::Strict,
                 "journal" => EntrySyncMode::Journal,
-                other => return Err(format!("{other:?}; allowed are strict and journal")),
+                other => {
+                    return Err(format!(
+                        "unknown mode {other:?}; expected strict or journal"
+                    ));
+                }
             };
             fs.disk.lock().set_entry_sync_mode(rule);
             Ok(json!({ "names": arguments }))
@@ -162,10 +166,11 @@ pub fn execute(fs: &FaultyFs, line: &str) -> Result<Value, String> {
         }
         "end" => Ok(json!({ "ends": true })),
         "help" => Ok(json!({ "help": HELP })),
-        other => Err(format!("{other:?} is no order; help lists them")),
+        other => Err(format!("unknown command {other:?}; see help")),
     }
 }
 
 fn parse_number<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("{text:?} is no number"))
+    text.parse()
+        .map_err(|_| format!("{text:?} is not a number"))
 }

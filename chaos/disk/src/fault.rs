@@ -29,7 +29,7 @@ pub enum Operation {
 pub enum Effect {
     /// The operation returns this error and changes nothing.
     Fail(Errno),
-    /// A read, write or sync waits this long and then proceeds normally.
+    /// A read, write, sync or creation waits this long and then proceeds normally.
     Delay(Duration),
     /// A write or sync takes this many times as long as usual.
     Slow(u32),
@@ -89,7 +89,8 @@ pub struct RuleHits {
     /// The rule's number.
     pub rule: u64,
     /// The rule's operation, effect and path pattern, as text.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub description: String,
     /// The number of operations that the rule has affected.
     pub hits: u64,
 }
@@ -151,7 +152,7 @@ impl Rules {
     pub fn hits(&self) -> Vec<RuleHits> {
         let hits = self.rules.iter().map(|(number, rule)| RuleHits {
             rule: *number,
-            what: rule.to_string(),
+            description: rule.to_string(),
             hits: rule.hits,
         });
         hits.collect()
@@ -230,7 +231,7 @@ impl FromStr for Rule {
             "any" => None,
             other => {
                 return Err(format!(
-                    "operation {other:?}; allowed are read, write, sync, create, open, any"
+                    "unknown operation {other:?}; expected one of read, write, sync, create, open, any"
                 ));
             }
         };
@@ -241,7 +242,9 @@ impl FromStr for Rule {
             _ => None,
         };
         if required_operation.is_some() && operation != required_operation {
-            return Err(format!("{effect:?} is nothing that {operation:?} can do"));
+            return Err(format!(
+                "the effect {effect:?} does not apply to the operation {operation:?}"
+            ));
         }
         let mut rule = Self {
             operation,
@@ -263,7 +266,7 @@ impl FromStr for Rule {
                 Some(("seed", n)) => rule.random = StdRng::seed_from_u64(parse_number(n)?),
                 _ => {
                     return Err(format!(
-                        "{word:?}; allowed are path=, after=, times=, chance=, seed="
+                        "unknown option {word:?}; expected one of path=, after=, times=, chance=, seed="
                     ));
                 }
             }
@@ -281,7 +284,7 @@ fn parse_effect<'a>(words: &mut impl Iterator<Item = &'a str>) -> Result<Effect,
             let error_name = argument();
             let entry = ERRNO_NAMES.iter().find(|(name, _)| *name == error_name);
             let (_, errno) = entry.ok_or_else(|| {
-                format!("error {error_name:?}; allowed are EIO, ENOSPC, EROFS, EDQUOT")
+                format!("unknown error {error_name:?}; expected one of EIO, ENOSPC, EROFS, EDQUOT")
             })?;
             Effect::Fail(*errno)
         }
@@ -294,14 +297,15 @@ fn parse_effect<'a>(words: &mut impl Iterator<Item = &'a str>) -> Result<Effect,
         "short" => Effect::Short,
         other => {
             return Err(format!(
-                "effect {other:?}; allowed are fail ERROR, delay MS, hang SECONDS, slow FACTOR, lie, lose, misdirect, short"
+                "unknown effect {other:?}; expected one of fail ERROR, delay MS, hang SECONDS, slow FACTOR, lie, lose, misdirect, short"
             ));
         }
     })
 }
 
 fn parse_number<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("{text:?} is no number"))
+    text.parse()
+        .map_err(|_| format!("{text:?} is not a number"))
 }
 
 /// Returns whether `text` matches `pattern`, in which `*` is the only wildcard.
@@ -389,7 +393,7 @@ mod tests {
             ("fsync fail EIO", "operation \"fsync\""),
             ("sync fail EPERM", "error \"EPERM\""),
             ("sync lose", "Lose"),
-            ("write delay soon", "\"soon\" is no number"),
+            ("write delay soon", "\"soon\" is not a number"),
             ("write lose where=x", "\"where=x\""),
         ] {
             let error = spec.parse::<Rule>().expect_err(spec);

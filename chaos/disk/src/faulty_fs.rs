@@ -101,18 +101,37 @@ impl FaultyFs {
         self.rules.lock().evaluate(operation, &path)
     }
 
-    /// Evaluates the rules for an operation on the entry `name` in `dir`, which may not exist yet.
-    pub(crate) fn effects_for_entry(
-        &self,
-        operation: Operation,
-        dir: u64,
-        name: &OsStr,
-    ) -> Effects {
+    /// Evaluates the rules for creating the entry `name` in `dir`, which may not exist yet.
+    fn effects_for_create(&self, dir: u64, name: &OsStr) -> Effects {
         if self.rules.lock().is_empty() {
             return Effects::default();
         }
         let path = self.disk.lock().entry_path(dir, name);
-        self.rules.lock().evaluate(operation, &path)
+        self.rules.lock().evaluate(Operation::Create, &path)
+    }
+
+    /// Dispatches an operation that creates the entry `name` in `dir`. `work` receives the disk, or the error to reply
+    /// with, and the name.
+    pub(crate) fn dispatch_create(
+        self: &Arc<Self>,
+        dir: u64,
+        name: &OsStr,
+        work: impl FnOnce(Result<&mut Disk, Errno>, &OsStr) + Send + 'static,
+    ) {
+        // Read the count first, because a test may cut the power as soon as it sees that the rule has triggered.
+        let power_cuts = self.power_cuts.load(Ordering::SeqCst);
+        let effects = self.effects_for_create(dir, name);
+        let name = name.to_owned();
+        self.dispatch(effects, move |fs| {
+            let mut disk = fs.disk.lock();
+            // The operation has no handle for a power cut to invalidate, but it must not take effect after one.
+            let was_cut = fs.power_cuts.load(Ordering::SeqCst) != power_cuts;
+            match effects.error {
+                Some(errno) => work(Err(errno), &name),
+                None if was_cut => work(Err(Errno::EIO), &name),
+                None => work(Ok(&mut disk), &name),
+            }
+        });
     }
 
     /// Runs `work` after the delay in `effects`, if any. A delayed or slowed operation gets its own thread, so that

@@ -26,18 +26,11 @@ const CACHE_TTL: Duration = Duration::ZERO;
 pub struct FuseAdapter(pub Arc<FaultyFs>);
 
 impl FuseAdapter {
-    fn create_inode(
-        &self,
-        req: &Request,
-        dir: INodeNo,
-        name: &OsStr,
-        kind: FileType,
-        mode: u32,
-    ) -> Result<fuser::FileAttr, Errno> {
-        let mut disk = self.0.disk.lock();
-        let owner = (req.uid(), req.gid());
-        let ino = disk.create(dir.0, name, kind, mode, owner)?;
-        disk.stat(ino)
+    fn send_entry(reply: ReplyEntry, result: Result<fuser::FileAttr, Errno>) {
+        match result {
+            Ok(attr) => reply.entry(&CACHE_TTL, &attr, Generation(0)),
+            Err(errno) => reply.error(errno),
+        }
     }
 
     fn send_result(reply: ReplyEmpty, result: Result<(), Errno>) {
@@ -122,17 +115,14 @@ impl Filesystem for FuseAdapter {
         umask: u32,
         reply: ReplyEntry,
     ) {
-        if let Some(errno) = self
-            .0
-            .effects_for_entry(Operation::Create, parent.0, name)
-            .error
-        {
-            return reply.error(errno);
-        }
-        match self.create_inode(req, parent, name, FileType::Directory, mode & !umask) {
-            Ok(attr) => reply.entry(&CACHE_TTL, &attr, Generation(0)),
-            Err(errno) => reply.error(errno),
-        }
+        let owner = (req.uid(), req.gid());
+        self.0.dispatch_create(parent.0, name, move |disk, name| {
+            let created = disk.and_then(|disk| {
+                let ino = disk.create(parent.0, name, FileType::Directory, mode & !umask, owner)?;
+                disk.stat(ino)
+            });
+            Self::send_entry(reply, created);
+        });
     }
 
     fn create(
@@ -145,25 +135,24 @@ impl Filesystem for FuseAdapter {
         _flags: i32,
         reply: ReplyCreate,
     ) {
-        if let Some(errno) = self
-            .0
-            .effects_for_entry(Operation::Create, parent.0, name)
-            .error
-        {
-            return reply.error(errno);
-        }
-        let created = self.create_inode(req, parent, name, FileType::RegularFile, mode & !umask);
-        let opened = created.and_then(|attr| Ok((attr, self.0.disk.lock().open(attr.ino.0)?)));
-        match opened {
-            Ok((attr, handle)) => reply.created(
-                &CACHE_TTL,
-                &attr,
-                Generation(0),
-                FileHandle(handle),
-                FopenFlags::FOPEN_DIRECT_IO,
-            ),
-            Err(errno) => reply.error(errno),
-        }
+        let owner = (req.uid(), req.gid());
+        self.0.dispatch_create(parent.0, name, move |disk, name| {
+            let opened = disk.and_then(|disk| {
+                let ino =
+                    disk.create(parent.0, name, FileType::RegularFile, mode & !umask, owner)?;
+                Ok((disk.stat(ino)?, disk.open(ino)?))
+            });
+            match opened {
+                Ok((attr, handle)) => reply.created(
+                    &CACHE_TTL,
+                    &attr,
+                    Generation(0),
+                    FileHandle(handle),
+                    FopenFlags::FOPEN_DIRECT_IO,
+                ),
+                Err(errno) => reply.error(errno),
+            }
+        });
     }
 
     fn unlink(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -189,16 +178,15 @@ impl Filesystem for FuseAdapter {
         if !RenameFlags::RENAME_NOREPLACE.contains(flags) {
             return reply.error(Errno::EINVAL);
         }
-        if let Some(errno) = self
-            .0
-            .effects_for_entry(Operation::Create, newparent.0, newname)
-            .error
-        {
-            return reply.error(errno);
-        }
-        let mut disk = self.0.disk.lock();
-        let (from, to) = ((parent.0, name), (newparent.0, newname));
-        Self::send_result(reply, disk.rename(from, to, !flags.is_empty()));
+        let name = name.to_owned();
+        self.0
+            .dispatch_create(newparent.0, newname, move |disk, newname| {
+                let (from, to) = ((parent.0, name.as_os_str()), (newparent.0, newname));
+                Self::send_result(
+                    reply,
+                    disk.and_then(|disk| disk.rename(from, to, !flags.is_empty())),
+                );
+            });
     }
 
     fn link(
@@ -209,20 +197,14 @@ impl Filesystem for FuseAdapter {
         newname: &OsStr,
         reply: ReplyEntry,
     ) {
-        let effects = self
-            .0
-            .effects_for_entry(Operation::Create, newparent.0, newname);
-        if let Some(errno) = effects.error {
-            return reply.error(errno);
-        }
-        let mut disk = self.0.disk.lock();
-        match disk
-            .link(ino.0, newparent.0, newname)
-            .and_then(|()| disk.stat(ino.0))
-        {
-            Ok(attr) => reply.entry(&CACHE_TTL, &attr, Generation(0)),
-            Err(errno) => reply.error(errno),
-        }
+        self.0
+            .dispatch_create(newparent.0, newname, move |disk, newname| {
+                let linked = disk.and_then(|disk| {
+                    disk.link(ino.0, newparent.0, newname)?;
+                    disk.stat(ino.0)
+                });
+                Self::send_entry(reply, linked);
+            });
     }
 
     fn open(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {

@@ -1,4 +1,4 @@
-//! A FUSE file system that injects disk faults, and the test scenarios that run Trellis nodes on it.
+//! A FUSE file system that injects disk faults.
 //!
 //! The file system is mounted under one node's data directory. A write is visible at once, but is durable only after a
 //! sync, and a *power cut* discards what is not durable. The durable bytes of each file are stored in a *backing file*
@@ -22,6 +22,7 @@ pub mod fault;
 pub mod faulty_fs;
 pub mod fuse;
 mod mount;
-pub mod scenario;
+mod server;
 
 pub use mount::Mount;
+pub use server::{MountArgs, serve};

@@ -24,7 +24,7 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Starts `program` (`trellis-chaos-disk`) and waits until it has mounted an empty file system at `mount_point`.
+    /// Runs `program mount` and waits until it has mounted an empty file system at `mount_point`.
     ///
     /// The backing files and the control socket are created in `work_dir`. If `sync_backing_files` is set, syncs also
     /// wait for the real disk.
@@ -36,13 +36,13 @@ impl Mount {
     ) -> io::Result<Self> {
         std::fs::create_dir_all(mount_point)?;
         std::fs::create_dir_all(work_dir)?;
-        let socket = work_dir.join("orders");
+        let socket = work_dir.join("control");
         let mut command = Command::new(program);
         command.arg("mount").arg(mount_point);
-        command.arg("--objects").arg(work_dir.join("objects"));
+        command.arg("--backing-dir").arg(work_dir.join("objects"));
         command.arg("--socket").arg(&socket);
         if sync_backing_files {
-            command.arg("--sync-beneath");
+            command.arg("--sync-backing-files");
         }
         let mut child = command
             .stdin(Stdio::piped())
@@ -64,7 +64,7 @@ impl Mount {
         match first_line.trim() {
             "mounted" => Ok(mount),
             other => Err(io::Error::other(format!(
-                "{} does not mount: {other:?}",
+                "{} failed to mount: {other:?}",
                 program.display()
             ))),
         }

@@ -11,7 +11,7 @@ const API_PORT: u16 = 11_303;
 
 impl Cluster {
     pub(super) fn api_address(&self, node: usize) -> SocketAddr {
-        (self.network.address(host(node)), API_PORT).into()
+        (self.ip(host(node)), API_PORT).into()
     }
 
     /// Returns the API addresses of all nodes, the address for webhook receivers, and the feature level that node 0
@@ -22,7 +22,7 @@ impl Cluster {
             addresses: (0..self.nodes.len())
                 .map(|node| self.api_address(node))
                 .collect(),
-            receiver: self.network.root_address(),
+            receiver: self.root_ip(),
             level: level.context("no feature level")?.try_into()?,
         })
     }

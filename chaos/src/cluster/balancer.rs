@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use trellis_testkit::network::Network;
 
-use super::wait_until;
+use super::wait::wait_until;
 
 /// An HAProxy process on its own host. It distributes new connections round-robin among the nodes that report that they
 /// are ready.
@@ -52,7 +52,7 @@ impl Balancer {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
-            .context("haproxy can't be started")?;
+            .context("cannot start haproxy")?;
         let balancer = Self { child };
         wait_until(Duration::from_secs(10), "haproxy listens", || {
             let endpoint = SocketAddr::from((address, 11_300));

@@ -10,19 +10,16 @@ use trellis_checker::{
 };
 use trellis_types::TubeName;
 
-use super::{Cluster, HOSTS_PER_GROUP, INITIAL_MEMBERS, READY_TIMEOUT, node_name, peer_address};
+use super::{
+    Cluster, READY_TIMEOUT,
+    topology::{HOSTS_PER_GROUP, INITIAL_MEMBERS, initial_members, node_name, peer_address},
+};
 
 /// The timeout of a request that adds a group or changes the routing table.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The tube that the nemesis `place-tube` moves between the groups.
 pub(crate) const MOVING_TUBE: &str = "moving";
-
-/// Returns the nodes with which a group is bootstrapped.
-pub(super) fn initial_members(group: usize) -> Vec<usize> {
-    let first = group * HOSTS_PER_GROUP;
-    (first..first + INITIAL_MEMBERS).collect()
-}
 
 impl Cluster {
     /// Returns the members of all groups.
@@ -81,7 +78,11 @@ impl Cluster {
             let body = format!(r#"{{"address":"{}"}}"#, peer_address(node));
             let response = self.admin_request(0, "POST", "/v1/groups", &body, ADMIN_TIMEOUT)?;
             if response.status != 200 {
-                bail!("{} is not taken in: {}", node_name(node), response.body);
+                bail!(
+                    "cannot add the group of {}: {}",
+                    node_name(node),
+                    response.body
+                );
             }
             self.wait_until_ready(READY_TIMEOUT)?;
         }
@@ -134,7 +135,7 @@ impl Cluster {
                 && let Some(reason) =
                     self.assign_tube(self.members[group][0], tube.as_str(), group)?
             {
-                bail!("{tube} can't be placed in group {group}: {reason}");
+                bail!("cannot place {tube} in group {group}: {reason}");
             }
             groups[group].tubes.push(tube.clone());
         }

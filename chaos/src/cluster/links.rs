@@ -23,7 +23,7 @@ use tokio::{
 };
 use trellis_testkit::network::{Network, PEER_PORT};
 
-use super::{PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET, host};
+use super::topology::{PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET, host};
 
 /// The number of chunks buffered per direction of a connection. Beyond that, a slow link applies backpressure.
 const CHUNKS_MAX: usize = 64;
@@ -93,7 +93,7 @@ impl Links {
             let address = state.socket_address(host(callee) + PROXY_LISTEN_OFFSET, PEER_PORT);
             let listener = runtime
                 .block_on(TcpListener::bind(address))
-                .with_context(|| format!("a proxy at {address}"))?;
+                .with_context(|| format!("cannot bind a proxy to {address}"))?;
             runtime.spawn(accept(listener, callee, Arc::clone(&state)));
         }
         Ok(Self { runtime, state })

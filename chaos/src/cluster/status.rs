@@ -1,14 +1,20 @@
-//! Queries the nodes' admin ports to find leaders, and waits for readiness and for equal digests.
+//! Queries the nodes to find leaders, and waits for readiness and for equal digests.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::TcpStream,
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, Result, bail};
 use rand::{RngExt, rngs::StdRng};
 use serde_json::Value;
 use trellis_checker::history::NodeEvent;
-use trellis_testkit::admin::{HttpResponse, http_request};
+use trellis_testkit::admin::{self, HttpResponse, http_request};
 
-use super::{Cluster, node_name, wait_until};
+use super::{Cluster, READY_TIMEOUT, node_name, wait::POLL_INTERVAL, wait_until};
 
 /// The timeout of a status request. It allows for a busy machine; a dead node refuses the connection at once.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,8 +82,8 @@ impl Cluster {
 
     /// Waits up to [`LEADER_TIMEOUT`] for the current group to have a leader, and returns it.
     pub fn wait_for_leader(&mut self) -> Result<usize> {
-        wait_until(LEADER_TIMEOUT, "somebody leads", || {
-            Ok(self.current_leader().context("nobody does")?.0)
+        wait_until(LEADER_TIMEOUT, "there is a leader", || {
+            Ok(self.current_leader().context("no node leads")?.0)
         })
     }
 
@@ -88,7 +94,7 @@ impl Cluster {
         }
         let running = self.running_members();
         if running.is_empty() {
-            bail!("no node lives");
+            bail!("no node is running");
         }
         Ok(running[random.random_range(0..running.len())])
     }
@@ -99,14 +105,14 @@ impl Cluster {
         let mut followers = self.running_members();
         followers.retain(|node| Some(*node) != leader);
         if followers.is_empty() {
-            bail!("no follower lives");
+            bail!("no follower is running");
         }
         Ok(followers[random.random_range(0..followers.len())])
     }
 
     /// Waits up to [`LEADER_TIMEOUT`] until a node other than `old_leader` leads the current group, and returns it.
     pub fn wait_for_new_leader(&mut self, old_leader: usize) -> Result<usize> {
-        wait_until(LEADER_TIMEOUT, "another one leads", || {
+        wait_until(LEADER_TIMEOUT, "another node leads", || {
             match self.current_leader() {
                 Some((leader, _)) if leader != old_leader => Ok(leader),
                 other => bail!("{} led before; now: {other:?}", node_name(old_leader)),
@@ -136,14 +142,14 @@ impl Cluster {
                 }
                 if !self.nodes[*node].is_alive() {
                     let code = self.nodes[*node].exit_code();
-                    bail!("{} has no process (exit code {code:?})", node_name(*node));
+                    bail!("{} is not running (exit code {code:?})", node_name(*node));
                 }
                 if !self.is_ready(*node) {
                     let status = self.status(*node).map(|body| body.to_string());
                     bail!("{} is not ready: {status:?}", node_name(*node));
                 }
             }
-            let (leader, _) = self.current_leader().context("nobody leads")?;
+            let (leader, _) = self.current_leader().context("no node leads")?;
             let status = self.status(leader)?;
             let reported_members = status["members"].as_array().cloned().unwrap_or_default();
             let voting = reported_members
@@ -153,7 +159,7 @@ impl Cluster {
             if voting != members.len() || reported_members.len() != members.len() {
                 let details = Value::Array(reported_members);
                 bail!(
-                    "{voting} of {} vote and are present: {details}",
+                    "{voting} of {} members are live voters: {details}",
                     members.len()
                 );
             }
@@ -169,7 +175,9 @@ impl Cluster {
                         details.push_str(&format!("\n--- {}\n{log_tail}", node_name(node)));
                     }
                 }
-                Err(error.context(format!("the last words of who is not ready:{details}")))
+                Err(error.context(format!(
+                    "the logs of the nodes that are not ready:{details}"
+                )))
             }
         }
     }
@@ -179,7 +187,7 @@ impl Cluster {
     fn restart_or_rebuild(&mut self, node: usize) -> Result<()> {
         if !self.nodes[node].is_alive() {
             let code = self.nodes[node].exit_code();
-            println!("    {} ended with {code:?}; started again", node_name(node));
+            println!("    {} exited with {code:?}; restarted", node_name(node));
             self.record_event(node, NodeEvent::Killed);
             self.start(node)?;
         }
@@ -201,7 +209,7 @@ impl Cluster {
     }
 
     fn wait_for_group_digest(&self, timeout: Duration) -> Result<String> {
-        wait_until(timeout, "all members have one digest", || {
+        wait_until(timeout, "all members have the same digest", || {
             let mut digests = Vec::new();
             for node in self.members() {
                 let status = self.status(*node)?;
@@ -212,9 +220,72 @@ impl Cluster {
                 bail!("there are no members");
             };
             if first.1.is_null() || digests.iter().any(|digest| digest != first) {
-                bail!("they are {digests:?}");
+                bail!("the digests are {digests:?}");
             }
             Ok(format!("{} at {}", first.1, first.0))
         })
+    }
+
+    /// Waits until these nodes serve clients, and returns the time that took. Fails early if the node that it is waiting
+    /// for exits.
+    pub(crate) fn wait_until_serving(&mut self, nodes: &[usize]) -> Result<Duration> {
+        let start = Instant::now();
+        for node in nodes {
+            while !self.is_serving(*node) {
+                if !self.nodes[*node].is_alive() {
+                    bail!("node {node} exited\n{}", self.log_tails());
+                }
+                if start.elapsed() > READY_TIMEOUT {
+                    bail!(
+                        "node {node} is not ready within {READY_TIMEOUT:?}\n{}",
+                        self.log_tails()
+                    );
+                }
+                thread::sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(start.elapsed())
+    }
+
+    /// Returns whether the node passes its readiness probe and accepts client connections. It waits longer for a
+    /// response than [`Self::is_ready`].
+    pub(crate) fn is_serving(&self, node: usize) -> bool {
+        admin::get(self.admin_address(node), "/readyz").is_ok()
+            && TcpStream::connect_timeout(&self.client_address(node), Duration::from_secs(1))
+                .is_ok()
+    }
+
+    /// Waits until all members respond to `stats` and exactly one claims to be the leader, and returns that node.
+    pub(crate) fn wait_for_sole_leader(&self) -> Result<usize> {
+        let nodes = self.members();
+        let deadline = Instant::now() + READY_TIMEOUT;
+        loop {
+            let all_stats: Vec<_> = nodes
+                .iter()
+                .map(|node| trellis_tests::stats(self.client_address(*node)))
+                .collect();
+            let is_leader = |stats: &io::Result<BTreeMap<String, String>>| {
+                let stats = stats.as_ref().ok()?;
+                Some(stats.get("trellis-node")? == stats.get("trellis-leader")?)
+            };
+            let leaders: Vec<usize> = nodes
+                .iter()
+                .zip(&all_stats)
+                .filter(|(_, stats)| is_leader(stats) == Some(true))
+                .map(|(node, _)| *node)
+                .collect();
+            if let [leader] = leaders[..]
+                && all_stats.iter().all(|stats| is_leader(stats).is_some())
+            {
+                return Ok(leader);
+            }
+            if Instant::now() > deadline {
+                bail!(
+                    "no single leader among {nodes:?}: {all_stats:?}\n{}",
+                    self.log_tails()
+                );
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
     }
 }

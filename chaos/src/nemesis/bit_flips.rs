@@ -88,7 +88,7 @@ impl Nemesis for BitFlip {
         }
         let data_dir = cluster.data_dir(node);
         if matches!(self.target, FlipTarget::Snapshot) {
-            wait_until(SNAPSHOT_TIMEOUT, "the snapshot is there", || {
+            wait_until(SNAPSHOT_TIMEOUT, "the snapshot exists", || {
                 self.pick_file(&data_dir, random).map(|_| ())
             })?;
         }
@@ -105,7 +105,7 @@ impl Nemesis for BitFlip {
         self.node = Some(node);
         let file = file.strip_prefix(&data_dir).unwrap_or(&file);
         let observation = format!(
-            "{}: a bit in byte {offset} of {length} of {}",
+            "{}: flipped a bit in byte {offset} of {length} of {}",
             node_name(node),
             file.display()
         );

@@ -22,7 +22,10 @@ impl OneShotNemesis for ClockSteps {
             cluster.set_clock(leader, step)?;
             thread::sleep(Duration::from_secs(2));
         }
-        let observation = format!("{} told +1 h, -1 h and the right time", node_name(leader));
+        let observation = format!(
+            "{} was set to +1 h, -1 h and the correct time",
+            node_name(leader)
+        );
         Ok(InjectedFault::new([leader], observation))
     }
 }
@@ -46,7 +49,11 @@ impl Nemesis for SkewedFailover {
         cluster.kill(leader)?;
         self.victim = Some(leader);
         let next = cluster.wait_for_new_leader(leader)?;
-        let observation = format!("{} led, now {} does", node_name(leader), node_name(next));
+        let observation = format!(
+            "leadership moved from {} to {}",
+            node_name(leader),
+            node_name(next)
+        );
         Ok(InjectedFault::new([leader, next], observation))
     }
 
@@ -79,7 +86,7 @@ impl Nemesis for ClockStrobe {
         }
         Ok(InjectedFault::new(
             [node],
-            format!("{} told +30 s, then 20 jumps", node_name(node)),
+            format!("{} was set to +30 s, followed by 20 jumps", node_name(node)),
         ))
     }
 
@@ -108,7 +115,7 @@ impl Nemesis for PausedMachine {
         self.node = Some(leader);
         Ok(InjectedFault::new(
             [leader],
-            format!("{} is stopped", node_name(leader)),
+            format!("{} is frozen", node_name(leader)),
         ))
     }
 

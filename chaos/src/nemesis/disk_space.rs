@@ -7,10 +7,7 @@ use rand::{rngs::StdRng, seq::IndexedRandom as _};
 use trellis_checker::history::NodeEvent;
 
 use super::{InjectedFault, Nemesis};
-use crate::cluster::{Cluster, node_name, wait_until};
-
-/// The exit code of a node whose write or sync has failed.
-const EXIT_DISK_FAILED: i32 = 74;
+use crate::cluster::{Cluster, EXIT_DISK_FAILED, node_name, wait_until};
 
 /// An amount of free space that is below the threshold for low disk space, but enough for the node to keep running.
 const LOW_FREE_BYTES: u64 = 48 << 20;
@@ -22,9 +19,9 @@ const REACTION_TIMEOUT: Duration = Duration::from_secs(20);
 fn wait_for_puts_refused(cluster: &mut Cluster, expected: bool) -> Result<()> {
     wait_until(
         REACTION_TIMEOUT,
-        "the cluster sees the room on its disks",
+        "the cluster notices the change in free space",
         || {
-            let (leader, _) = cluster.current_leader().context("nobody leads")?;
+            let (leader, _) = cluster.current_leader().context("no node leads")?;
             let status = cluster.status(leader)?;
             if status["puts_refused"] != expected {
                 bail!("puts_refused is {}", status["puts_refused"]);
@@ -74,10 +71,10 @@ impl Nemesis for FullDisk {
         self.node = Some(node);
         let mut code = None;
         // Compaction can free some space, so keep filling the volume until the node exits.
-        wait_until(Duration::from_secs(40), "the node stops by itself", || {
+        wait_until(Duration::from_secs(40), "the node exits", || {
             cluster.volume(node)?.fill(0)?;
             if cluster.node(node).is_alive() {
-                bail!("{} still lives", node_name(node));
+                bail!("{} is still running", node_name(node));
             }
             code = cluster.node(node).exit_code();
             Ok(())
@@ -85,13 +82,13 @@ impl Nemesis for FullDisk {
         cluster.record_event(node, NodeEvent::Killed);
         if code != Some(EXIT_DISK_FAILED) {
             bail!(
-                "{} ended with {code:?}, not {EXIT_DISK_FAILED}; it said:\n{}",
+                "{} exited with {code:?}, not {EXIT_DISK_FAILED}; its log ends with:\n{}",
                 node_name(node),
                 cluster.node(node).log_tail(10)
             );
         }
         let observation = format!(
-            "{} ended with exit code {EXIT_DISK_FAILED}",
+            "{} exited with exit code {EXIT_DISK_FAILED}",
             node_name(node)
         );
         Ok(InjectedFault::new([node], observation))

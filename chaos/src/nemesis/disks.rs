@@ -8,13 +8,10 @@ use trellis_checker::history::NodeEvent;
 use trellis_testkit::admin::http_request;
 
 use super::{InjectedFault, Nemesis};
-use crate::cluster::{Cluster, node_name, wait_until};
+use crate::cluster::{Cluster, EXIT_DISK_FAILED, node_name, wait_until};
 
 /// How long it may take for a fault rule to trigger, or for the node to exit because of it.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The exit code of a node whose write or sync has failed.
-const EXIT_DISK_FAILED: i32 = 74;
 
 /// Makes one sync of a node's log fail. A retry would succeed, but the node must exit instead of trying.
 #[derive(Debug, Default)]
@@ -35,12 +32,12 @@ impl Nemesis for SyncFailure {
         let hits = cluster.disk(node)?.rule_hits()?;
         if code != Some(EXIT_DISK_FAILED) || hits != 1 {
             bail!(
-                "{} ended with {code:?} after {hits} strikes",
+                "{} exited with {code:?} after {hits} rule hits",
                 node_name(node)
             );
         }
         let observation = format!(
-            "{} ended with exit code {EXIT_DISK_FAILED}",
+            "{} exited with exit code {EXIT_DISK_FAILED}",
             node_name(node)
         );
         Ok(InjectedFault::new([node], observation))
@@ -82,11 +79,11 @@ impl Nemesis for SyncHang {
         };
         // The node stops 10 s after a sync began to hang. Its process cannot exit until the sync returns, but it no
         // longer responds.
-        wait_until(Duration::from_secs(30), "it gives up by itself", || {
+        wait_until(Duration::from_secs(30), "the node stops responding", || {
             let admin = cluster.node(node).launch.admin;
             // The kernel still accepts connections on the node's port, so test with a whole request.
             match http_request(admin, "GET", "/livez", "", Duration::from_secs(2)) {
-                Ok(_) => bail!("{} still answers", node_name(node)),
+                Ok(_) => bail!("{} still responds", node_name(node)),
                 Err(_) => Ok(()),
             }
         })?;
@@ -96,7 +93,7 @@ impl Nemesis for SyncHang {
         let code = cluster.node(node).exit_code();
         if code != Some(EXIT_DISK_FAILED) {
             bail!(
-                "{} ended with {code:?}, not {EXIT_DISK_FAILED}",
+                "{} exited with {code:?}, not {EXIT_DISK_FAILED}",
                 node_name(node)
             );
         }
@@ -118,7 +115,7 @@ impl Nemesis for SlowDisk {
         disk.send("on any slow 100")?;
         let hits = wait_until(EFFECT_TIMEOUT, "the disk is used", || {
             match disk.rule_hits()? {
-                0 => bail!("nobody uses it"),
+                0 => bail!("no operation was slowed"),
                 hits => Ok(hits),
             }
         })?;

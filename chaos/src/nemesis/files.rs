@@ -59,7 +59,7 @@ pub(super) fn wait_for_rejection(cluster: &mut Cluster, node: usize) -> Result<(
     if code != Some(EXIT_FOREIGN_DIR) {
         let log_tail = cluster.node(node).log_tail(10);
         bail!(
-            "{} ended with {code:?}, not {EXIT_FOREIGN_DIR}:\n{log_tail}",
+            "{} exited with {code:?}, not {EXIT_FOREIGN_DIR}:\n{log_tail}",
             node_name(node)
         );
     }
@@ -90,7 +90,7 @@ impl Nemesis for StaleDataDir {
         cluster.start(node)?;
         wait_for_rejection(cluster, node)?;
         self.node = Some(node);
-        let observation = format!("{} refuses its older folder", node_name(node));
+        let observation = format!("{} rejected its stale data directory", node_name(node));
         Ok(InjectedFault::new([node], observation))
     }
 
@@ -119,7 +119,7 @@ impl Nemesis for DeletedDataDir {
         let id = cluster.status(node)?["node"].to_string();
         cluster.kill(node)?;
         fs::remove_dir_all(cluster.data_dir(node))?;
-        let observation = format!("{} ({id}) has nothing left", node_name(node));
+        let observation = format!("{} ({id}) lost its data directory", node_name(node));
         self.node = Some((node, id));
         Ok(InjectedFault::new([node], observation))
     }
@@ -132,10 +132,7 @@ impl Nemesis for DeletedDataDir {
         cluster.wait_until_ready(crate::cluster::READY_TIMEOUT)?;
         let new_id = cluster.status(node)?["node"].to_string();
         if new_id == old_id {
-            bail!(
-                "{} came back under the id that it lost: {new_id}",
-                node_name(node)
-            );
+            bail!("{} rejoined with its old ID: {new_id}", node_name(node));
         }
         Ok(())
     }
@@ -162,7 +159,7 @@ impl Nemesis for TornWrite {
         inject_torn_write(&cluster.data_dir(node), &written)?;
         self.node = Some(node);
         let observation = format!(
-            "{}: {} of {sectors} sectors of a write behind the log",
+            "{}: {} of {sectors} sectors of a torn write appended to the log",
             node_name(node),
             written.iter().filter(|is_written| **is_written).count()
         );

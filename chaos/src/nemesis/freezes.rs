@@ -51,7 +51,7 @@ impl Nemesis for Freeze {
         self.victim = Some(victim);
         Ok(InjectedFault::new(
             [victim],
-            format!("{} is stopped", node_name(victim)),
+            format!("{} is frozen", node_name(victim)),
         ))
     }
 
@@ -63,7 +63,7 @@ impl Nemesis for Freeze {
             Some(
                 cluster
                     .wait_for_new_leader(victim)
-                    .context("while it is stopped"),
+                    .context("while the leader is frozen"),
             )
         } else {
             None

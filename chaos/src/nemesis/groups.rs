@@ -38,8 +38,8 @@ fn install_filters(
         ["-s", &ip, "-j", target].map(str::to_owned).into()
     });
     let rules: Vec<Vec<String>> = rules.collect();
-    let install =
-        |node: &usize| Filter::install(cluster.network(), host(*node), Hook::Input, label, &rules);
+    let network = cluster.network()?;
+    let install = |node: &usize| Filter::install(network, host(*node), Hook::Input, label, &rules);
     Ok(nodes.iter().map(install).collect::<Result<_, _>>()?)
 }
 
@@ -55,13 +55,13 @@ impl Nemesis for GroupPartition {
         self.filters = install_filters(cluster, &own, &others, "groups", "DROP")?;
         self.filters
             .extend(install_filters(cluster, &others, &own, "groups", "DROP")?);
-        let dropped = wait_until(DROP_TIMEOUT, "packets run into the filters", || {
+        let dropped = wait_until(DROP_TIMEOUT, "the filters drop packets", || {
             let mut dropped = 0;
             for filter in &self.filters {
-                dropped += filter.matched_packets(cluster.network())?;
+                dropped += filter.matched_packets(cluster.network()?)?;
             }
             if dropped < 10 {
-                bail!("only {dropped} did");
+                bail!("only {dropped} packets were dropped");
             }
             Ok(dropped)
         })?;
@@ -74,7 +74,7 @@ impl Nemesis for GroupPartition {
 
     fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         for filter in self.filters.drain(..) {
-            filter.remove(cluster.network())?;
+            filter.remove(cluster.network()?)?;
         }
         Ok(())
     }
@@ -100,7 +100,7 @@ impl Nemesis for KillMajority {
             self.victims.push(victim);
         }
         let names = victims.map(node_name).join(" and ");
-        Ok(InjectedFault::new(victims, format!("{names} are gone")))
+        Ok(InjectedFault::new(victims, format!("{names} were killed")))
     }
 
     fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
@@ -129,17 +129,20 @@ impl Nemesis for KillBusiestNode {
         thread::sleep(SAMPLE_TIME);
         let mut packet_counts = Vec::new();
         for (node, counter) in running.into_iter().zip(counters) {
-            packet_counts.push((counter.matched_packets(cluster.network())?, node));
-            counter.remove(cluster.network())?;
+            packet_counts.push((counter.matched_packets(cluster.network()?)?, node));
+            counter.remove(cluster.network()?)?;
         }
-        let (packets, victim) = packet_counts.into_iter().max().context("no node lives")?;
+        let (packets, victim) = packet_counts
+            .into_iter()
+            .max()
+            .context("no node is running")?;
         if packets < 10 {
             bail!("only {packets} packets came from the other group: it has no clients here");
         }
         cluster.kill(victim)?;
         self.victim = Some(victim);
         let observation = format!(
-            "{} is gone, which got {packets} packets a second from the other group",
+            "{} was killed after receiving {packets} packets per second from the other group",
             node_name(victim)
         );
         Ok(InjectedFault::new([victim], observation))
@@ -172,7 +175,7 @@ impl OneShotNemesis for MoveTube {
                 };
                 refusals += 1;
                 if Instant::now() > deadline {
-                    bail!("{MOVING_TUBE} can't be placed: {reason}");
+                    bail!("cannot place {MOVING_TUBE}: {reason}");
                 }
                 thread::sleep(Duration::from_millis(random.random_range(10..200)));
             }

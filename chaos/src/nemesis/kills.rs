@@ -42,7 +42,7 @@ impl Nemesis for Kill {
         self.victim = Some(victim);
         Ok(InjectedFault::new(
             [victim],
-            format!("{} is gone", node_name(victim)),
+            format!("{} was killed", node_name(victim)),
         ))
     }
 
@@ -70,7 +70,7 @@ impl OneShotNemesis for RepeatedLeaderKill {
             thread::sleep(Duration::from_millis(random.random_range(200..1_200)));
         }
         let names: Vec<_> = self.victims.iter().map(|node| node_name(*node)).collect();
-        let observation = format!("{} went in turn", names.join(", "));
+        let observation = format!("{} were killed in turn", names.join(", "));
         let mut nodes = self.victims.clone();
         nodes.sort_unstable();
         nodes.dedup();
@@ -95,7 +95,7 @@ impl OneShotNemesis for KillFollowerThenLeader {
         thread::sleep(Duration::from_secs(2));
         cluster.start(leader)?;
         let observation = format!(
-            "{} is gone, back, and {} is gone",
+            "{} was killed and restarted, and {} was killed",
             node_name(follower),
             node_name(leader)
         );
@@ -129,7 +129,7 @@ impl Nemesis for KillSeveral {
         }
         self.victims.clone_from(&victims);
         victims.sort_unstable();
-        let observation = format!("{} nodes are gone", victims.len());
+        let observation = format!("{} nodes were killed", victims.len());
         Ok(InjectedFault::new(victims, observation))
     }
 

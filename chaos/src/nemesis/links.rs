@@ -44,11 +44,11 @@ impl Nemesis for LinkDelay {
         let deadline = Instant::now() + Duration::from_secs(5);
         while bytes() == bytes_before {
             if Instant::now() > deadline {
-                bail!("nothing goes over the slow links");
+                bail!("no traffic crossed the slow links");
             }
             thread::sleep(Duration::from_millis(20));
         }
-        let observation = format!("all links: {delay:?} and up to {jitter:?} more");
+        let observation = format!("all links: {delay:?} of delay and up to {jitter:?} of jitter");
         Ok(InjectedFault::new(cluster.members(), observation))
     }
 
@@ -81,11 +81,11 @@ impl OneShotNemesis for LinkResets {
             thread::sleep(Duration::from_millis(random.random_range(50..600)));
         }
         if streams_reset == 0 {
-            bail!("there was no stream to cut");
+            bail!("there was no connection to reset");
         }
         Ok(InjectedFault::new(
             cluster.members(),
-            format!("{streams_reset} streams cut"),
+            format!("{streams_reset} connections reset"),
         ))
     }
 }

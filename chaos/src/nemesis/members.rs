@@ -7,7 +7,6 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use rand::rngs::StdRng;
-use trellis_checker::history::NodeEvent;
 use trellis_testkit::network::{Filter, Hook};
 
 use super::{InjectedFault, Nemesis, files::wait_for_rejection};
@@ -38,8 +37,8 @@ fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> 
     let path = format!("/v1/members/{}?force={force}", node_name(node));
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
-        let (leader, _) = wait_until(CHANGE_TIMEOUT, "somebody leads", || {
-            cluster.current_leader().context("nobody does")
+        let (leader, _) = wait_until(CHANGE_TIMEOUT, "there is a leader", || {
+            cluster.current_leader().context("no node leads")
         })?;
         let via_node = if leader == node {
             // Send the request to another node, which forwards it to the leader.
@@ -74,11 +73,11 @@ pub(super) struct AddMember {
 
 impl Nemesis for AddMember {
     fn inject(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
-        let new_node = cluster.free_host().context("no place is free")?;
+        let new_node = cluster.free_host().context("no host is free")?;
         configure_to_join(cluster, new_node);
         cluster.start(new_node)?;
         // Wait until the new node has contacted the cluster and learned its ID.
-        wait_until(READY_TIMEOUT, "it has found the cluster", || {
+        wait_until(READY_TIMEOUT, "the new node has found the cluster", || {
             let status = cluster.status(new_node)?;
             if status["cluster"].is_null() {
                 bail!("{status}");
@@ -89,7 +88,7 @@ impl Nemesis for AddMember {
         cluster.kill(leader)?;
         (self.killed, self.added) = (Some(leader), Some(new_node));
         let observation = format!(
-            "{} joins, {} is gone",
+            "{} joins, {} was killed",
             node_name(new_node),
             node_name(leader)
         );
@@ -138,7 +137,7 @@ impl Nemesis for RemoveMember {
                 })
                 .collect();
             Filter::install(
-                cluster.network(),
+                cluster.network()?,
                 host(leader),
                 Hook::Input,
                 "remove",
@@ -150,10 +149,10 @@ impl Nemesis for RemoveMember {
         let path = format!("/v1/members/{}?force=true", node_name(victim));
         let first_attempt =
             cluster.admin_request(leader, "DELETE", &path, "", Duration::from_secs(4));
-        let dropped = filter.matched_packets(cluster.network())?;
-        filter.remove(cluster.network())?;
+        let dropped = filter.matched_packets(cluster.network()?)?;
+        filter.remove(cluster.network()?)?;
         if dropped == 0 {
-            bail!("nothing was dropped");
+            bail!("no packet was dropped");
         }
         let first_result = first_attempt.map_or_else(
             |item| item.to_string(),
@@ -212,10 +211,7 @@ impl Nemesis for RemovedMemberReturns {
         cluster.start(node)?;
         wait_for_rejection(cluster, node)?;
         self.node = Some(node);
-        let observation = format!(
-            "{} was removed, came back and was sent away",
-            node_name(node)
-        );
+        let observation = format!("{} was removed, restarted and rejected", node_name(node));
         Ok(InjectedFault::new([node], observation))
     }
 
@@ -225,7 +221,6 @@ impl Nemesis for RemovedMemberReturns {
         };
         fs::remove_dir_all(cluster.data_dir(node))?;
         configure_to_join(cluster, node);
-        cluster.record_event(node, NodeEvent::Started);
         cluster.start(node)?;
         cluster.set_member(node, true);
         cluster.wait_until_ready(CHANGE_TIMEOUT).map(|_| ())

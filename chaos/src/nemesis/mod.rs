@@ -1,4 +1,4 @@
-//! The nemeses, which inject faults, and the table of all of them.
+//! The nemeses, which inject faults. [`NEMESIS_KINDS`] lists all of them.
 //!
 //! A nemesis must verify that its fault took effect, for example by counting dropped packets, and return an error
 //! otherwise. Without that check, a run could pass although nothing had failed.
@@ -11,6 +11,7 @@ mod files;
 mod freezes;
 mod groups;
 mod kills;
+mod kinds;
 mod links;
 mod members;
 mod packet_loss;
@@ -24,7 +25,9 @@ use std::time::Duration;
 use anyhow::Result;
 use rand::rngs::StdRng;
 
-use crate::cluster::{Cluster, Setup};
+pub use kinds::{NEMESIS_KINDS, NemesisKind};
+
+use crate::cluster::Cluster;
 
 /// Injects one fault into a cluster and later heals it.
 pub trait Nemesis {
@@ -88,201 +91,6 @@ impl InjectedFault {
         Self {
             nodes: nodes.into(),
             observation: observation.into(),
-        }
-    }
-}
-
-/// The properties and the constructor of one nemesis.
-#[derive(Clone, Copy)]
-pub struct NemesisKind {
-    /// The name that appears in results and that `--story` accepts.
-    pub name: &'static str,
-    /// The fault's number in the fault report. Several nemeses can share one.
-    pub fault_number: u32,
-    /// A short description, which `trellis-chaos list` prints.
-    pub description: &'static str,
-    /// The environment that the nemesis needs.
-    pub setup: Setup,
-    /// Whether the fault is meant to make the service unavailable. No minimum rate applies during its step.
-    pub outage: bool,
-    /// Whether the fault is meant to slow the service down. No minimum rate applies during its step.
-    pub slow: bool,
-    /// Whether it may be the inner fault of a random pair. Such a nemesis can heal its fault while another is active.
-    pub nestable: bool,
-    /// Whether it kills processes. This matters only for the inner fault of a random pair, and some kinds that are not
-    /// nestable leave it unset.
-    pub kills: bool,
-    /// Whether no process may be killed during the fault, because one that is blocked in a disk operation cannot exit.
-    pub unkillable: bool,
-    /// Whether it is a normal operation rather than a failure, so that the checker must not relax any invariant for it.
-    pub harmless: bool,
-    /// Creates an instance for one use.
-    pub create: fn() -> Box<dyn Nemesis>,
-}
-
-const DEFAULT_SETUP: Setup = Setup {
-    proxied: false,
-    load_balanced: false,
-    fake_clocks: false,
-    small_volumes: false,
-    faulty_disks: false,
-    sharded: false,
-};
-
-impl NemesisKind {
-    const fn new(
-        name: &'static str,
-        fault_number: u32,
-        description: &'static str,
-        create: fn() -> Box<dyn Nemesis>,
-    ) -> Self {
-        Self {
-            name,
-            fault_number,
-            description,
-            setup: DEFAULT_SETUP,
-            outage: false,
-            slow: false,
-            nestable: false,
-            kills: false,
-            unkillable: false,
-            harmless: false,
-            create,
-        }
-    }
-
-    const fn nestable(mut self) -> Self {
-        self.nestable = true;
-        self
-    }
-
-    const fn kills(mut self) -> Self {
-        self.kills = true;
-        self
-    }
-
-    const fn unkillable(mut self) -> Self {
-        self.unkillable = true;
-        self
-    }
-
-    const fn harmless(mut self) -> Self {
-        self.harmless = true;
-        self
-    }
-
-    const fn outage(mut self) -> Self {
-        self.outage = true;
-        self
-    }
-
-    const fn slow(mut self) -> Self {
-        self.slow = true;
-        self
-    }
-
-    const fn proxied(mut self) -> Self {
-        self.setup.proxied = true;
-        self
-    }
-
-    const fn fake_clocks(mut self) -> Self {
-        self.setup.fake_clocks = true;
-        self
-    }
-
-    const fn faulty_disks(mut self) -> Self {
-        self.setup.faulty_disks = true;
-        self
-    }
-
-    const fn sharded(mut self) -> Self {
-        self.setup.sharded = true;
-        self
-    }
-
-    const fn small_volumes(mut self) -> Self {
-        self.setup.small_volumes = true;
-        self
-    }
-
-    /// Returns the nemesis with this name.
-    pub fn named(name: &str) -> Option<Self> {
-        NEMESIS_KINDS.iter().copied().find(|kind| kind.name == name)
-    }
-}
-
-/// All nemeses, sorted by fault number.
-#[rustfmt::skip]
-pub const NEMESIS_KINDS: &[NemesisKind] = &[
-    NemesisKind::new("kill-leader", 1, "kill -9 of the leader", || Box::new(kills::Kill::leader())).nestable().kills(),
-    NemesisKind::new("kill-leaders", 2, "kill -9 of whoever leads, again and again, faster than recovery", || Box::new(kills::RepeatedLeaderKill::default())).nestable().kills(),
-    NemesisKind::new("kill-follower", 3, "kill -9 of a follower", || Box::new(kills::Kill::follower())).nestable().kills(),
-    NemesisKind::new("kill-both", 3, "kill -9 of a follower, and of the leader while the follower catches up", || Box::new(kills::KillFollowerThenLeader)).kills(),
-    NemesisKind::new("kill-all", 4, "kill -9 of all nodes at once, started again in any order", || Box::new(kills::KillSeveral::new(3))).outage().kills(),
-    NemesisKind::new("kill-two", 5, "kill -9 of two of three", || Box::new(kills::KillSeveral::new(2))).outage().kills(),
-    NemesisKind::new("freeze-leader", 6, "SIGSTOP of the leader past an election", || Box::new(freezes::Freeze::leader(4))).nestable(),
-    NemesisKind::new("freeze-leader-long", 6, "SIGSTOP of the leader past its lease", || Box::new(freezes::Freeze::leader(13))),
-    NemesisKind::new("freeze-follower", 7, "SIGSTOP of a follower", || Box::new(freezes::Freeze::follower(4))).nestable(),
-    NemesisKind::new("freeze-apart", 7, "SIGSTOP of a node past the lease of its clients' jobs in another group, and not past its own", || Box::new(freezes::Freeze::follower(7))).sharded().nestable(),
-    NemesisKind::new("freeze-install", 7, "SIGSTOP of a follower while it is sent a snapshot", || Box::new(snapshots::SnapshotInstall::with_freeze())),
-    NemesisKind::new("terminate-leader", 8, "SIGTERM of the leader", || Box::new(restarts::TerminateLeader)),
-    NemesisKind::new("drain", 8, "`drain` of the leader, which is then stopped", || Box::new(restarts::DrainLeader)),
-    NemesisKind::new("kill-saving", 9, "kill -9 while a snapshot is being made", || Box::new(snapshots::KillDuringSnapshot)).kills(),
-    NemesisKind::new("silence-leader", 12, "the leader's packets go nowhere", || Box::new(partitions::Partition::isolated_leader())).nestable(),
-    NemesisKind::new("silence-follower", 12, "a follower's packets go nowhere", || Box::new(partitions::Partition::isolated_follower())).nestable(),
-    NemesisKind::new("deaf-leader", 13, "nothing from the others reaches the leader; they hear it", || Box::new(partitions::Partition::deaf_leader())).nestable(),
-    NemesisKind::new("mute-follower", 13, "a follower hears the others and is not heard", || Box::new(partitions::Partition::mute_follower())).nestable(),
-    NemesisKind::new("bridge", 14, "the leader and one follower do not hear each other; the third hears both", || Box::new(partitions::Partition::bridge())).nestable(),
-    NemesisKind::new("peers-of-leader", 15, "the leader loses the other nodes and keeps its clients", || Box::new(partitions::Partition::leader_without_peers())).nestable(),
-    NemesisKind::new("clients-of-node", 16, "a node loses its clients and keeps the other nodes", || Box::new(partitions::Partition::from_clients(6))).nestable(),
-    NemesisKind::new("loss", 17, "5 to 30 % of all packets are lost", || Box::new(packet_loss::PacketLoss::default())).nestable().slow(),
-    NemesisKind::new("delay", 17, "delay and jitter of 50 to 500 ms between nodes", || Box::new(links::LinkDelay)).proxied().slow(),
-    NemesisKind::new("narrow-install", 18, "a snapshot goes over a narrow link and is cut in the middle", || Box::new(snapshots::ThrottledInstall::default())).proxied(),
-    NemesisKind::new("cut", 18, "streams between nodes are cut, again and again", || Box::new(links::LinkResets)).proxied(),
-    NemesisKind::new("half-open", 19, "clients vanish without a word: no packet of theirs arrives, and none of the node's", || Box::new(partitions::Partition::from_clients(15))),
-    NemesisKind::new("moved", 22, "a node comes back with another address behind its name", || Box::new(restarts::AddressChange::default())),
-    NemesisKind::new("clock-leader", 23, "the leader's wall clock is stepped by an hour, forth and back", || Box::new(clocks::ClockSteps)).fake_clocks(),
-    NemesisKind::new("clock-failover", 24, "the leader is killed; the others' wall clocks are 10 minutes behind and ahead", || Box::new(clocks::SkewedFailover::default())).fake_clocks(),
-    NemesisKind::new("clock-strobe", 25, "a wall clock jumps by 30 s to and fro", || Box::new(clocks::ClockStrobe::default())).fake_clocks(),
-    NemesisKind::new("clock-pause", 25, "the leader is paused, and its wall clock is 5 minutes on when it wakes", || Box::new(clocks::PausedMachine::default())).fake_clocks(),
-    NemesisKind::new("sync-fails", 27, "one fsync of a leader's log fails", || Box::new(disks::SyncFailure::default())).faulty_disks(),
-    NemesisKind::new("sync-hangs", 28, "fsync of the leader's log hangs", || Box::new(disks::SyncHang::default())).faulty_disks().slow().unkillable(),
-    NemesisKind::new("disk-slow", 29, "a follower's disk is a hundred times slower", || Box::new(disks::SlowDisk::default())).faulty_disks().slow(),
-    NemesisKind::new("disk-low", 30, "the disks of a majority are low on space", || Box::new(disk_space::LowDiskSpace::default())).small_volumes().slow(),
-    NemesisKind::new("disk-full", 30, "a node's disk is full to the last byte", || Box::new(disk_space::FullDisk::default())).small_volumes().slow(),
-    NemesisKind::new("power-cut", 31, "the power of one node goes, and what it had not synced", || Box::new(disks::PowerCut::new(1))).faulty_disks(),
-    NemesisKind::new("power-cut-all", 31, "the power of all nodes goes at once", || Box::new(disks::PowerCut::new(3))).faulty_disks().outage(),
-    NemesisKind::new("torn-tail", 32, "the log of a killed node ends in half a record", || Box::new(files::TornWrite::default())),
-    NemesisKind::new("flip-log", 33, "a bit flips in the middle of a file of a node's log", || Box::new(bit_flips::BitFlip::log())),
-    NemesisKind::new("flip-state", 34, "a bit flips in the middle of a file of a node's state", || Box::new(bit_flips::BitFlip::state())),
-    NemesisKind::new("flip-snapshot", 35, "a bit flips in the middle of a file of a node's snapshot", || Box::new(bit_flips::BitFlip::snapshot())),
-    NemesisKind::new("stale-disk", 37, "a node comes back with an older copy of its folder", || Box::new(files::StaleDataDir::default())),
-    NemesisKind::new("member-add", 40, "a fourth node joins while the leader is killed", || Box::new(members::AddMember::default())),
-    NemesisKind::new("member-remove", 40, "a node is removed while another is cut off", || Box::new(members::RemoveMember)),
-    NemesisKind::new("member-returns", 41, "a removed node comes back with its old folder", || Box::new(members::RemovedMemberReturns::default())),
-    NemesisKind::new("folder-deleted", 42, "a node comes back with an empty folder and the same name", || Box::new(files::DeletedDataDir::default())),
-    NemesisKind::new("rolling-restart", 43, "all nodes restarted one after the other, each when the one before is ready", || Box::new(restarts::RollingRestart)),
-    NemesisKind::new("install", 45, "a far-behind follower is sent a snapshot while the log is purged", || Box::new(snapshots::SnapshotInstall::plain())),
-    NemesisKind::new("recover", 47, "all nodes die, two lose their disks, and `recover` goes on with the third", || Box::new(recovery::Recover)).outage().kills(),
-    NemesisKind::new("cut-groups", 54, "two groups do not hear each other; each has its majority", || Box::new(groups::GroupPartition::default())).sharded().nestable().slow(),
-    NemesisKind::new("kill-majority", 55, "kill -9 of two of three of one group; the other goes on", || Box::new(groups::KillMajority::default())).sharded().outage().kills(),
-    NemesisKind::new("kill-host", 56, "kill -9 of the node that serves most clients of another group's nodes", || Box::new(groups::KillBusiestNode::default())).sharded().nestable().kills(),
-    NemesisKind::new("place-tube", 57, "a tube is placed in the other group and back, while jobs come and go", || Box::new(groups::MoveTube)).sharded().nestable().harmless(),
-];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_unique_and_fault_numbers_are_sorted() {
-        for (previous, kind) in NEMESIS_KINDS.iter().zip(&NEMESIS_KINDS[1..]) {
-            assert!(previous.fault_number <= kind.fault_number, "{}", kind.name);
-        }
-        for kind in NEMESIS_KINDS {
-            let same = NEMESIS_KINDS.iter().filter(|other| other.name == kind.name);
-            assert_eq!(same.count(), 1, "{}", kind.name);
         }
     }
 }

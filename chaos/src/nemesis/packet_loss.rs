@@ -42,16 +42,16 @@ impl Nemesis for PacketLoss {
         for node in &members {
             let rules = [rule.clone()];
             let filter =
-                Filter::install(cluster.network(), host(*node), Hook::Input, "loss", &rules)?;
+                Filter::install(cluster.network()?, host(*node), Hook::Input, "loss", &rules)?;
             self.filters.push(filter);
         }
         let dropped = wait_until(Duration::from_secs(5), "packets are lost", || {
             let mut dropped = 0;
             for filter in &self.filters {
-                dropped += filter.matched_packets(cluster.network())?;
+                dropped += filter.matched_packets(cluster.network()?)?;
             }
             if dropped < 20 {
-                bail!("only {dropped} were");
+                bail!("only {dropped} packets were dropped");
             }
             Ok(dropped)
         })?;
@@ -61,7 +61,7 @@ impl Nemesis for PacketLoss {
 
     fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         for filter in self.filters.drain(..) {
-            filter.remove(cluster.network())?;
+            filter.remove(cluster.network()?)?;
         }
         Ok(())
     }

@@ -116,7 +116,7 @@ impl Partition {
     ) -> Result<()> {
         // Include the kind in the name, because two partitions can be active on the same node.
         let name = format!("{name}-{:?}", self.kind);
-        let filter = Filter::install(cluster.network(), host(node), hook, &name, rules)?;
+        let filter = Filter::install(cluster.network()?, host(node), hook, &name, rules)?;
         self.filters.push(filter);
         Ok(())
     }
@@ -169,7 +169,7 @@ impl Nemesis for Partition {
             }
             PartitionKind::Bridge => {
                 let Some(other) = others.first() else {
-                    bail!("there is nobody else");
+                    bail!("there is no other node");
                 };
                 self.block_peer(cluster, node, *other)?;
                 self.block_peer(cluster, *other, node)?;
@@ -177,13 +177,13 @@ impl Nemesis for Partition {
             }
             PartitionKind::Clients => self.block_clients(cluster, node)?,
         }
-        let dropped = wait_until(DROP_TIMEOUT, "packets run into the filters", || {
+        let dropped = wait_until(DROP_TIMEOUT, "the filters drop packets", || {
             let mut dropped = 0;
             for filter in &self.filters {
-                dropped += filter.matched_packets(cluster.network())?;
+                dropped += filter.matched_packets(cluster.network()?)?;
             }
             if dropped == 0 {
-                bail!("none did");
+                bail!("no packet was dropped");
             }
             Ok(dropped)
         })?;
@@ -194,7 +194,7 @@ impl Nemesis for Partition {
 
     fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         for filter in self.filters.drain(..) {
-            filter.remove(cluster.network())?;
+            filter.remove(cluster.network()?)?;
         }
         Ok(())
     }

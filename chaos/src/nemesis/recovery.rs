@@ -25,7 +25,10 @@ impl OneShotNemesis for Recover {
         for node in &members {
             cluster.kill(*node)?;
         }
-        let highest_id_before = cluster.workload().context("no load")?.highest_job_id();
+        let highest_id_before = cluster
+            .workload()
+            .context("no workload is attached")?
+            .highest_job_id();
         let mut reports = Vec::new();
         for node in &members {
             let report = run_recover(cluster, *node, &[])?;
@@ -65,9 +68,12 @@ impl OneShotNemesis for Recover {
 
         let highest_id = wait_until(
             READY_TIMEOUT,
-            "an ID that the lost nodes cannot have assigned",
+            "a job has an ID that the lost nodes cannot have assigned",
             || {
-                let highest_id = cluster.workload().context("no load")?.highest_job_id();
+                let highest_id = cluster
+                    .workload()
+                    .context("no workload is attached")?
+                    .highest_job_id();
                 ensure!(
                     highest_id.0 > highest_id_before.0 + ID_GAP_MIN,
                     "job {highest_id} follows job {highest_id_before}"
@@ -76,7 +82,7 @@ impl OneShotNemesis for Recover {
             },
         )?;
         let observation = format!(
-            "{} goes on alone, from ID {highest_id}",
+            "{} continues alone, from job ID {highest_id}",
             node_name(survivor)
         );
         Ok(InjectedFault::new(members, observation))

@@ -20,7 +20,7 @@ fn restart(cluster: &mut Cluster, node: usize) -> Result<()> {
     let code = cluster.node(node).exit_code();
     cluster.record_event(node, NodeEvent::Killed);
     if code != Some(0) {
-        bail!("{} ended with {code:?} after SIGTERM", node_name(node));
+        bail!("{} exited with {code:?} after SIGTERM", node_name(node));
     }
     cluster.start(node)
 }
@@ -35,7 +35,7 @@ impl OneShotNemesis for TerminateLeader {
         restart(cluster, leader)?;
         let next = cluster.wait_for_new_leader(leader)?;
         let observation = format!(
-            "{} ended in good order; {} leads",
+            "{} exited cleanly; {} leads",
             node_name(leader),
             node_name(next)
         );
@@ -78,7 +78,7 @@ impl OneShotNemesis for RollingRestart {
             restart(cluster, *node)?;
             cluster.wait_until_ready(READY_TIMEOUT)?;
         }
-        let observation = format!("{} restarted in good order", members.len());
+        let observation = format!("{} nodes restarted gracefully", members.len());
         Ok(InjectedFault::new(members, observation))
     }
 }
@@ -106,12 +106,16 @@ impl Nemesis for AddressChange {
             return Ok(());
         };
         cluster.start(node)?;
-        wait_until(READY_TIMEOUT, "it is found at its new address", || {
-            if !cluster.is_ready(node) {
-                bail!("{} is not ready", node_name(node));
-            }
-            Ok(())
-        })?;
+        wait_until(
+            READY_TIMEOUT,
+            "the node is ready at its new address",
+            || {
+                if !cluster.is_ready(node) {
+                    bail!("{} is not ready", node_name(node));
+                }
+                Ok(())
+            },
+        )?;
         // Peers must also be able to connect to the new address. Killing the leader makes the moved node necessary for
         // a majority.
         let leader = cluster.wait_for_leader()?;

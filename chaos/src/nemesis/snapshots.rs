@@ -12,9 +12,20 @@ use crate::cluster::{Cluster, LinkSettings, READY_TIMEOUT, node_name, wait_until
 /// How long a node may take to create a snapshot, or to purge its log afterward.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long after a node is ready its status may still show an older snapshot.
+const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
+
+/// A killed follower that can catch up only from a snapshot.
+#[derive(Clone, Copy, Debug)]
+struct LaggingFollower {
+    node: usize,
+    /// The end of its log just before it was killed.
+    flushed_index: u64,
+}
+
 /// Kills a follower and makes the other members take snapshots and purge the entries that it lacks, so that it can
 /// catch up only from a snapshot. Returns that follower.
-fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<usize> {
+fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<LaggingFollower> {
     let node = cluster.random_follower(random)?;
     let flushed_index = cluster.status(node)?["flushed"]
         .as_u64()
@@ -32,14 +43,14 @@ fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<usize
     let running = cluster.running_members();
     wait_until(
         SNAPSHOT_TIMEOUT,
-        "the log is purged beyond what it has",
+        "the log is purged beyond the follower's last entry",
         || {
             for other in &running {
                 let status = cluster.status(*other)?;
                 let purged = status["purged"].as_u64().unwrap_or_default();
                 if purged <= flushed_index {
                     bail!(
-                        "{} has purged up to {purged}; it has {flushed_index}",
+                        "{} has purged up to {purged}; the follower has {flushed_index}",
                         node_name(*other)
                     );
                 }
@@ -47,12 +58,19 @@ fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<usize
             Ok(())
         },
     )?;
-    Ok(node)
+    Ok(LaggingFollower {
+        node,
+        flushed_index,
+    })
 }
 
-/// Waits until the node is ready, and verifies that it has a snapshot. It does not check that the snapshot is new.
-fn wait_for_snapshot_install(cluster: &mut Cluster, node: usize) -> Result<()> {
-    wait_until(READY_TIMEOUT, "it has caught up", || {
+/// Waits until the follower is ready, and verifies that it has a snapshot that is newer than its old log.
+fn wait_for_snapshot_install(cluster: &mut Cluster, follower: LaggingFollower) -> Result<()> {
+    let LaggingFollower {
+        node,
+        flushed_index,
+    } = follower;
+    wait_until(READY_TIMEOUT, "the follower has caught up", || {
         if !cluster.is_ready(node) {
             bail!(
                 "{} is not ready: {:?}",
@@ -62,51 +80,63 @@ fn wait_for_snapshot_install(cluster: &mut Cluster, node: usize) -> Result<()> {
         }
         Ok(())
     })?;
-    let status = cluster.status(node)?;
-    if status["snapshot"].as_u64().unwrap_or_default() == 0 {
-        bail!(
-            "{} has caught up without a snapshot: {status}",
-            node_name(node)
-        );
-    }
-    Ok(())
+    // An installed snapshot covers the purged entries, which end after the follower's old log.
+    wait_until(
+        STATUS_LAG_MAX,
+        "the follower reports a new snapshot",
+        || {
+            let status = cluster.status(node)?;
+            if status["snapshot"].as_u64().unwrap_or_default() <= flushed_index {
+                bail!(
+                    "{} caught up without a snapshot beyond index {flushed_index}: {status}",
+                    node_name(node)
+                );
+            }
+            Ok(())
+        },
+    )
 }
 
 /// Restarts a follower that can catch up only from a snapshot, and optionally freezes it soon after its start.
 #[derive(Debug)]
 pub(super) struct SnapshotInstall {
     freeze: bool,
-    node: Option<usize>,
+    follower: Option<LaggingFollower>,
 }
 
 impl SnapshotInstall {
     pub(super) fn plain() -> Self {
         Self {
             freeze: false,
-            node: None,
+            follower: None,
         }
     }
 
     pub(super) fn with_freeze() -> Self {
         Self {
             freeze: true,
-            node: None,
+            follower: None,
         }
     }
 }
 
 impl Nemesis for SnapshotInstall {
     fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
-        let node = make_follower_lag(cluster, random)?;
-        self.node = Some(node);
-        let observation = format!("the others have purged what {} lacks", node_name(node));
+        let follower = make_follower_lag(cluster, random)?;
+        let node = follower.node;
+        self.follower = Some(follower);
+        let observation = format!(
+            "the others have purged the entries that {} lacks",
+            node_name(node)
+        );
         Ok(InjectedFault::new([node], observation))
     }
 
     fn heal(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<()> {
-        let Some(node) = self.node.take() else {
+        let Some(follower) = self.follower.take() else {
             return Ok(());
         };
+        let node = follower.node;
         cluster.start(node)?;
         if self.freeze {
             // Freeze the node at a random point of its startup or of the snapshot transfer.
@@ -115,7 +145,7 @@ impl Nemesis for SnapshotInstall {
             thread::sleep(Duration::from_secs(4));
             cluster.thaw(node)?;
         }
-        wait_for_snapshot_install(cluster, node)
+        wait_for_snapshot_install(cluster, follower)
     }
 
     fn duration(&self) -> Duration {
@@ -126,12 +156,13 @@ impl Nemesis for SnapshotInstall {
 /// Makes a follower receive a snapshot over throttled links, and resets its connections after 200 kB.
 #[derive(Debug, Default)]
 pub(super) struct ThrottledInstall {
-    node: Option<usize>,
+    follower: Option<LaggingFollower>,
 }
 
 impl Nemesis for ThrottledInstall {
     fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
-        let node = make_follower_lag(cluster, random)?;
+        let follower = make_follower_lag(cluster, random)?;
+        let node = follower.node;
         let others = cluster.running_members();
         let throttled = LinkSettings {
             bytes_per_second: Some(random.random_range(100_000..400_000)),
@@ -141,41 +172,46 @@ impl Nemesis for ThrottledInstall {
         for other in &others {
             links.set(node, *other, throttled);
         }
-        self.node = Some(node);
+        self.follower = Some(follower);
         cluster.start(node)?;
         let links = cluster.links()?;
         let bytes_before: u64 = others.iter().map(|peer| links.bytes(node, *peer)).sum();
-        let streams_reset = wait_until(READY_TIMEOUT, "much goes to it over the link", || {
-            let bytes: u64 = others.iter().map(|peer| links.bytes(node, *peer)).sum();
-            if bytes < bytes_before + 200_000 {
-                bail!("{} bytes went", bytes - bytes_before);
-            }
-            Ok(others
-                .iter()
-                .map(|peer| links.reset_streams(node, *peer))
-                .sum::<u64>())
-        })?;
+        let streams_reset = wait_until(
+            READY_TIMEOUT,
+            "200 kB have crossed the follower's links",
+            || {
+                let bytes: u64 = others.iter().map(|peer| links.bytes(node, *peer)).sum();
+                if bytes < bytes_before + 200_000 {
+                    bail!("only {} bytes were forwarded", bytes - bytes_before);
+                }
+                Ok(others
+                    .iter()
+                    .map(|peer| links.reset_streams(node, *peer))
+                    .sum::<u64>())
+            },
+        )?;
         if streams_reset == 0 {
-            bail!("there was no stream to cut");
+            bail!("there was no connection to reset");
         }
         let limit = throttled.bytes_per_second.unwrap_or_default();
         let observation = format!(
-            "{}: {limit} bytes a second, {streams_reset} streams cut",
+            "{}: {limit} bytes per second, {streams_reset} connections reset",
             node_name(node)
         );
         Ok(InjectedFault::new([node], observation))
     }
 
     fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
-        let Some(node) = self.node.take() else {
+        let Some(follower) = self.follower.take() else {
             return Ok(());
         };
+        let node = follower.node;
         for other in cluster.members().to_vec() {
             if other != node {
                 cluster.links()?.set(node, other, LinkSettings::default());
             }
         }
-        wait_for_snapshot_install(cluster, node)
+        wait_for_snapshot_install(cluster, follower)
     }
 }
 
@@ -201,7 +237,7 @@ impl OneShotNemesis for KillDuringSnapshot {
             cluster.wait_for_leader().context("after a kill")?;
             thread::sleep(Duration::from_millis(500));
         }
-        let observation = format!("{} killed, a snapshot asked for just before", nodes.len());
+        let observation = format!("{} kills, each just after a snapshot request", nodes.len());
         nodes.sort_unstable();
         nodes.dedup();
         Ok(InjectedFault::new(nodes, observation))

@@ -30,13 +30,13 @@ const fn fault_with_caveat(
     number: u32,
     description: &'static str,
     tests: &'static [&'static str],
-    but: &'static str,
+    caveat: &'static str,
 ) -> FaultDefinition {
     FaultDefinition {
         number,
         description,
         tests,
-        caveat: Some(but),
+        caveat: Some(caveat),
     }
 }
 

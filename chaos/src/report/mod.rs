@@ -1,6 +1,4 @@
 //! Generates the fault report from the stored results of the test suites.
-//!
-//! The report calls a run that passed *sound*, one that failed *broken*, and an inconclusive one *rejected*.
 
 mod faults;
 mod results;
@@ -12,7 +10,7 @@ use anyhow::Result;
 
 use crate::result::{RunResult, RunVerdict};
 use faults::FAULTS;
-use results::{DiskResult, Results, SeededBugResult, SimResult};
+use results::{Results, SeededBugResult, SimResult};
 
 /// Reads all result files in the directory `results` and writes the report to `report_path`.
 pub fn write(results: &Path, report_path: &Path) -> Result<()> {
@@ -28,7 +26,7 @@ fn render(results: &Results) -> Result<String> {
         out,
         "# Fault report\n\n\
          This report lists the injected faults and what clients observed. `make fault-report` generates it from recorded\n\
-         results. A run is *sound* if no invariant was violated, and *broken* otherwise. It is *rejected*, and not counted, if its\n\
+         results. A run *passed* if no invariant was violated, and *failed* otherwise. It is *inconclusive*, and not counted, if its\n\
          faults had no effect or too few operations were acknowledged. An outcome is *unknown* if the client got no response.\n\
          `tests/checker/src/invariant.rs` defines the invariants.\n\n"
     )?;
@@ -36,13 +34,13 @@ fn render(results: &Results) -> Result<String> {
     write_fault_table(&mut out, results)?;
     sections::write_managed_queues(&mut out, results)?;
     sections::write_groups(&mut out, results)?;
-    write_unsound_runs(&mut out, results)?;
+    write_runs_not_passed(&mut out, results)?;
     write_disk_tests(&mut out, &results.disks)?;
     write_seeded_bugs(&mut out, &results.seeded)?;
     write!(
         out,
         "\n## Reproducing a run\n\n\
-         `make chaos SEED=n STORY='name'` injects the same faults in the same order. Real processes are not deterministic,\n\
+         `make chaos SEED=n SCENARIO='name'` injects the same faults in the same order. Real processes are not deterministic,\n\
          so the history may differ. `make sim SEED=n` reproduces a simulation run byte for byte.\n"
     )?;
     Ok(out)
@@ -54,7 +52,7 @@ fn write_runs(out: &mut String, results: &Results) -> Result<()> {
     write!(
         out,
         "## Runs\n\n\
-         | suite | runs | sound | broken | rejected | acknowledged | unknown |\n\
+         | suite | runs | passed | failed | inconclusive | acknowledged | unknown |\n\
          | --- | --- | --- | --- | --- | --- | --- |\n"
     )?;
     let count = |verdict| chaos.iter().filter(|run| run.verdict == verdict).count();
@@ -62,56 +60,53 @@ fn write_runs(out: &mut String, results: &Results) -> Result<()> {
         out,
         "| chaos: real processes, networks and disks | {} | {} | {} | {} | {} | {} |",
         chaos.len(),
-        count(RunVerdict::Sound),
-        count(RunVerdict::Broken),
-        count(RunVerdict::Rejected),
+        count(RunVerdict::Passed),
+        count(RunVerdict::Failed),
+        count(RunVerdict::Inconclusive),
         chaos.iter().map(|run| run.acknowledged).sum::<u64>(),
         chaos.iter().map(|run| run.unknown).sum::<u64>(),
     )?;
     let sims = &results.sims;
-    let sound = sims.iter().filter(|run| run.sound).count();
+    let passed = sims.iter().filter(|run| run.passed).count();
     writeln!(
         out,
-        "| simulation: whole nodes, network and disk simulated | {} | {sound} | {} | {} | {} | {} |",
+        "| simulation: whole nodes, network and disk simulated | {} | {passed} | {} | {} | {} | {} |",
         sims.len(),
         sims.iter()
-            .filter(|run| !run.sound && !run.rejected)
+            .filter(|run| !run.passed && !run.inconclusive)
             .count(),
-        sims.iter().filter(|run| run.rejected).count(),
+        sims.iter().filter(|run| run.inconclusive).count(),
         sims.iter().map(|run| run.acknowledged).sum::<u64>(),
         sims.iter().map(|run| run.unknown).sum::<u64>(),
     )?;
     let disks = &results.disks;
     let count = |verdict| {
-        let matching = disks.iter().filter(|run| run.account.verdict == verdict);
+        let matching = disks.iter().filter(|run| run.verdict == verdict);
         matching.count()
     };
     writeln!(
         out,
         "| disk tests: real processes on disks that fail on command | {} | {} | {} | {} | {} | {} |",
         disks.len(),
-        count(RunVerdict::Sound),
-        count(RunVerdict::Broken),
-        count(RunVerdict::Rejected),
-        disks
-            .iter()
-            .map(|run| run.account.acknowledged)
-            .sum::<u64>(),
-        disks.iter().map(|run| run.account.unknown).sum::<u64>(),
+        count(RunVerdict::Passed),
+        count(RunVerdict::Failed),
+        count(RunVerdict::Inconclusive),
+        disks.iter().map(|run| run.acknowledged).sum::<u64>(),
+        disks.iter().map(|run| run.unknown).sum::<u64>(),
     )?;
-    let sound: Vec<&RunResult> = chaos
+    let passed: Vec<&RunResult> = chaos
         .iter()
-        .filter(|run| run.verdict == RunVerdict::Sound)
+        .filter(|run| run.verdict == RunVerdict::Passed)
         .collect();
-    let mut rates: Vec<f64> = sound.iter().map(|run| run.rate()).collect();
+    let mut rates: Vec<f64> = passed.iter().map(|run| run.rate()).collect();
     rates.sort_by(f64::total_cmp);
     if let (Some(lowest), Some(highest)) = (rates.first(), rates.last()) {
         write!(
             out,
-            "\nSound chaos runs acknowledged {lowest:.0} to {highest:.0} beanstalkd operations per second while a quorum was available,\n\
+            "\nPassing chaos runs acknowledged {lowest:.0} to {highest:.0} beanstalkd operations per second while a quorum was available,\n\
          over {:.0} minutes of load. Invariants checked in each run: {}.\n",
-            sound.iter().map(|run| run.seconds).sum::<f64>() / 60.0,
-            sound[0].invariants.join(", ")
+            passed.iter().map(|run| run.seconds).sum::<f64>() / 60.0,
+            passed[0].invariants.join(", ")
         )?;
     }
     let mut versions: Vec<&str> = chaos.iter().map(|run| run.version.as_str()).collect();
@@ -155,24 +150,27 @@ fn write_fault_table(out: &mut String, results: &Results) -> Result<()> {
     write!(
         out,
         "\n## Faults\n\n\
-         *Times* counts how often the fault took effect in sound runs: alone + during another fault. *Acknowledged* and\n\
+         *Times* counts how often the fault took effect in passing runs: alone + during another fault. *Acknowledged* and\n\
          *unknown* count the operations of the chaos runs that included it. *Gap* is the longest time without an acknowledgement\n\
          on the unaffected nodes (on any node, if all were affected), from a single fault until all nodes were ready again:\n\
          median / maximum.\n\n\
-         | fault | what | chaos: times | acknowledged | unknown | gap, ms | simulation: times | disk tests | other tests and limits |\n\
+         | fault | description | chaos: times | acknowledged | unknown | gap, ms | simulation: times | disk tests | other tests and limits |\n\
          | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n"
     )?;
     for fault in FAULTS {
-        let sound = results
+        let passed = results
             .chaos
             .iter()
-            .filter(|item| item.verdict == RunVerdict::Sound);
-        let runs: Vec<&RunResult> = sound.filter(|item| has_fault(item, fault.number)).collect();
+            .filter(|item| item.verdict == RunVerdict::Passed);
+        let runs: Vec<&RunResult> = passed
+            .filter(|item| has_fault(item, fault.number))
+            .collect();
         let occurrences = runs
             .iter()
             .flat_map(|item| &item.faults)
             .filter(|item| item.fault == fault.number);
-        let (alone, paired): (Vec<_>, Vec<_>) = occurrences.partition(|item| item.with.is_none());
+        let (alone, paired): (Vec<_>, Vec<_>) =
+            occurrences.partition(|item| item.paired_with.is_none());
         let mut gaps: Vec<u64> = alone.iter().map(|item| item.gap_ms).collect();
         gaps.sort_unstable();
         let times = match (fault.number, runs.len(), alone.len(), paired.len()) {
@@ -192,7 +190,7 @@ fn write_fault_table(out: &mut String, results: &Results) -> Result<()> {
         let sims: u64 = results
             .sims
             .iter()
-            .filter(|item| item.sound)
+            .filter(|item| item.passed)
             .filter_map(|item| item.faults.get(&fault.number))
             .sum();
         let sims = if sims == 0 {
@@ -201,14 +199,11 @@ fn write_fault_table(out: &mut String, results: &Results) -> Result<()> {
             sims.to_string()
         };
         let mut disks: BTreeMap<&str, usize> = BTreeMap::new();
-        for DiskResult { account, .. } in &results.disks {
-            let times = account
-                .faults
-                .iter()
-                .filter(|item| item.fault == fault.number);
+        for run in &results.disks {
+            let times = run.faults.iter().filter(|item| item.fault == fault.number);
             let times = times.count();
-            if account.verdict == RunVerdict::Sound && times > 0 {
-                *disks.entry(&account.story).or_default() += times;
+            if run.verdict == RunVerdict::Passed && times > 0 {
+                *disks.entry(&run.scenario).or_default() += times;
             }
         }
         let disks: Vec<String> = disks
@@ -240,41 +235,40 @@ fn has_fault(run: &RunResult, fault: u32) -> bool {
 }
 
 /// Lists the chaos and simulation runs that failed or were inconclusive, each with the command that repeats it.
-fn write_unsound_runs(out: &mut String, results: &Results) -> Result<()> {
+fn write_runs_not_passed(out: &mut String, results: &Results) -> Result<()> {
     let chaos = results
         .chaos
         .iter()
-        .filter(|run| run.verdict != RunVerdict::Sound);
+        .filter(|run| run.verdict != RunVerdict::Passed);
     let chaos = chaos.map(|run| {
-        let word = if run.verdict == RunVerdict::Broken {
-            "broken"
-        } else {
-            "rejected"
-        };
         let replay = format!("`{}`", run.replay_command());
         (
-            word,
+            run.verdict,
             replay,
             run.version.clone(),
-            run.why.first().cloned().unwrap_or_default(),
+            run.reasons.first().cloned().unwrap_or_default(),
         )
     });
     let sims = results
         .sims
         .iter()
-        .filter(|run| !run.sound)
+        .filter(|run| !run.passed)
         .map(|run: &SimResult| {
-            let word = if run.rejected { "rejected" } else { "broken" };
+            let verdict = if run.inconclusive {
+                RunVerdict::Inconclusive
+            } else {
+                RunVerdict::Failed
+            };
             let replay = format!("`make sim SEED={}`", run.seed);
-            (word, replay, run.commit.clone(), run.why.clone())
+            (verdict, replay, run.commit.clone(), run.reason.clone())
         });
     let runs: Vec<_> = chaos.chain(sims).collect();
-    write!(out, "\n## Broken and rejected runs\n\n")?;
+    write!(out, "\n## Failed and inconclusive runs\n\n")?;
     if runs.is_empty() {
         writeln!(out, "None.")?;
         return Ok(());
     }
-    for (word, replay, version, reason) in runs {
+    for (verdict, replay, version, reason) in runs {
         // If the first line only introduces the details, use the last line instead.
         let first_line = reason.lines().next().unwrap_or_default();
         let reason = match first_line.ends_with(':') {
@@ -288,12 +282,31 @@ fn write_unsound_runs(out: &mut String, results: &Results) -> Result<()> {
         });
         let reason: String = words.collect::<Vec<_>>().join(" ");
         let reason: String = reason.chars().take(300).collect();
-        writeln!(out, "- {word}: {replay} at {version}: {reason}")?;
+        writeln!(out, "- {verdict}: {replay} at {version}: {reason}")?;
     }
     Ok(())
 }
 
-fn write_disk_tests(out: &mut String, disks: &[DiskResult]) -> Result<()> {
+/// Returns the text that the report shows for the stored name of a measurement.
+fn measurement_label(name: &str) -> String {
+    let label = match name {
+        "lies" => "ignored_syncs",
+        "starts_none_the_worse" => "starts_successful",
+        "writes_gone_wrong" => "faulty_writes",
+        "ended_after_ms" => "exited_after_ms",
+        "taken_again_after_ms" => "accepted_again_after_ms",
+        other => other,
+    };
+    let words = label.split('_').map(|word| match word {
+        "calm" => "baseline",
+        "answers" => "replies",
+        "whole" => "complete",
+        other => other,
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn write_disk_tests(out: &mut String, disks: &[RunResult]) -> Result<()> {
     if disks.is_empty() {
         return Ok(());
     }
@@ -301,30 +314,26 @@ fn write_disk_tests(out: &mut String, disks: &[DiskResult]) -> Result<()> {
         out,
         "\n## Disk tests\n\n\
          A node stops when a sync has hung for 10 s. Its process can exit only when the kernel returns from that call, so\n\
-         \"ended after\" in `sync-hang` shows the length of the injected hang.\n\n\
-         | test | seed | faults in effect | acknowledged | unknown | longest gap, ms | verdict | figures |\n\
+         \"exited after\" in `sync-hang` shows the length of the injected hang.\n\n\
+         | test | seed | faults in effect | acknowledged | unknown | longest gap, ms | verdict | measurements |\n\
          | --- | --- | --- | --- | --- | --- | --- | --- |\n"
     )?;
-    for DiskResult {
-        account: item,
-        figures,
-    } in disks
-    {
+    for item in disks {
         let verdict = match item.verdict {
-            RunVerdict::Sound => "sound".to_owned(),
-            RunVerdict::Broken => format!("broken: {}", item.why.join("; ")),
-            RunVerdict::Rejected => format!("rejected: {}", item.why.join("; ")),
+            RunVerdict::Passed => item.verdict.to_string(),
+            verdict => format!("{verdict}: {}", item.reasons.join("; ")),
         };
         // Omit text values, such as log lines, which are useful only when debugging the scenario.
-        let figures: Vec<_> = figures
+        let measurements: Vec<_> = item
+            .measurements
             .iter()
             .filter(|(_, value)| value.is_number() || value.is_boolean())
-            .map(|(name, value)| format!("{} {value}", name.replace('_', " ")))
+            .map(|(name, value)| format!("{} {value}", measurement_label(name)))
             .collect();
         writeln!(
             out,
             "| {} | {} | {} | {} | {} | {} | {} | {} |",
-            item.story,
+            item.scenario,
             item.seed,
             item.faults.len(),
             item.acknowledged,
@@ -335,7 +344,7 @@ fn write_disk_tests(out: &mut String, disks: &[DiskResult]) -> Result<()> {
                 .max()
                 .unwrap_or(0),
             escape_cell(&verdict),
-            escape_cell(&figures.join(", "))
+            escape_cell(&measurements.join(", "))
         )?;
     }
     Ok(())
@@ -350,7 +359,7 @@ fn write_seeded_bugs(out: &mut String, seeded: &[SeededBugResult]) -> Result<()>
         out,
         "\n## Seeded bugs\n\n\
          Known classes of bugs are applied one at a time. Of the {} defined bugs, {} were run and {found} were found.\n\n\
-         | bug | what it does | found by | after, s |\n\
+         | bug | description | found by | after, s |\n\
          | --- | --- | --- | --- |\n",
         seeded
             .iter()
@@ -362,7 +371,7 @@ fn write_seeded_bugs(out: &mut String, seeded: &[SeededBugResult]) -> Result<()>
         let found_by: Vec<_> = bug
             .by
             .iter()
-            .map(|found_by| format!("{} (`{}`)", found_by.instrument, found_by.test))
+            .map(|found_by| format!("{} (`{}`)", found_by.suite, found_by.test))
             .collect();
         let durations: Vec<_> = bug
             .by
@@ -377,7 +386,7 @@ fn write_seeded_bugs(out: &mut String, seeded: &[SeededBugResult]) -> Result<()>
             out,
             "| {} | {} | {} | {} |",
             bug.seeded_bug,
-            escape_cell(&bug.does),
+            escape_cell(&bug.description),
             escape_cell(&found_by),
             durations.join(", ")
         )?;
@@ -393,48 +402,39 @@ fn escape_cell(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::result::FaultRecord;
+    use crate::result::{FaultRecord, Suite};
 
     fn run_result(verdict: RunVerdict, gap_ms: u64, paired_with: Option<&str>) -> RunResult {
         RunResult {
-            instrument: "chaos".to_owned(),
-            story: "kills".to_owned(),
-            balanced: false,
-            groups: false,
-            managed: BTreeMap::new(),
-            seed: 7,
             version: "0.1.0 (abc)".to_owned(),
-            at: 1,
             seconds: 60.0,
-            outage_seconds: 0.0,
-            outage_answers: 0,
             acknowledged: 60_000,
             unknown: 3,
             invariants: vec!["I1".to_owned()],
             faults: vec![FaultRecord {
                 fault: 1,
                 kind: "kill-leader".to_owned(),
-                with: paired_with.map(str::to_owned),
-                seen: String::new(),
+                paired_with: paired_with.map(str::to_owned),
+                observation: String::new(),
                 nodes: Vec::new(),
                 from: 0,
                 to: 1,
                 gap_ms,
             }],
             verdict,
-            why: vec!["I1: lost".to_owned()],
-            kept: None,
+            reasons: vec!["I1: lost".to_owned()],
+            ..RunResult::new(Suite::Chaos, "kills", 7)
         }
     }
 
     #[test]
-    fn only_sound_runs_are_counted_and_the_others_are_listed() {
+    fn only_passing_runs_are_counted_and_the_others_are_listed() {
         let results = Results {
             chaos: vec![
-                run_result(RunVerdict::Sound, 700, None),
-                run_result(RunVerdict::Sound, 900, None),
-                run_result(RunVerdict::Sound, 9_000, Some("loss")),
-                run_result(RunVerdict::Broken, 50_000, None),
+                run_result(RunVerdict::Passed, 700, None),
+                run_result(RunVerdict::Passed, 900, None),
+                run_result(RunVerdict::Passed, 9_000, Some("loss")),
+                run_result(RunVerdict::Failed, 50_000, None),
             ],
             ..Results::default()
         };
@@ -444,7 +444,9 @@ mod tests {
         let cells: Vec<&str> = line.split(" | ").collect();
         assert_eq!(cells[2..6], ["2 + 1", "180000", "9", "900 / 900"]);
         assert!(
-            text.contains("- broken: `make chaos SEED=7 STORY='kills'` at 0.1.0 (abc): I1: lost")
+            text.contains(
+                "- failed: `make chaos SEED=7 SCENARIO='kills'` at 0.1.0 (abc): I1: lost"
+            )
         );
         assert_eq!(
             text.lines().filter(|line| line.starts_with("| ")).count(),
@@ -462,10 +464,10 @@ mod tests {
             ..run_result(verdict, 0, None)
         };
         let chaos = vec![
-            run(RunVerdict::Sound, false, 1),
-            run(RunVerdict::Sound, false, 2),
-            run(RunVerdict::Sound, true, 4),
-            run(RunVerdict::Broken, true, 8),
+            run(RunVerdict::Passed, false, 1),
+            run(RunVerdict::Passed, false, 2),
+            run(RunVerdict::Passed, true, 4),
+            run(RunVerdict::Failed, true, 8),
         ];
         let text = render(&Results {
             chaos,

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::result::RunResult;
 
@@ -17,7 +17,7 @@ use crate::result::RunResult;
 pub(super) struct Results {
     pub(super) chaos: Vec<RunResult>,
     pub(super) sims: Vec<SimResult>,
-    pub(super) disks: Vec<DiskResult>,
+    pub(super) disks: Vec<RunResult>,
     pub(super) seeded: Vec<SeededBugResult>,
 }
 
@@ -34,28 +34,20 @@ pub(super) struct SimResult {
     /// The counters of the managed queue workload, by name.
     #[serde(default)]
     pub(super) managed: BTreeMap<String, u64>,
-    pub(super) sound: bool,
-    #[serde(default)]
-    pub(super) rejected: bool,
-    #[serde(default)]
-    pub(super) why: String,
-}
-
-/// The result of one scenario of `trellis-chaos-disk`.
-#[derive(Debug, Deserialize)]
-pub(super) struct DiskResult {
-    #[serde(flatten)]
-    pub(super) account: RunResult,
-    /// The scenario's own measurements.
-    #[serde(default)]
-    pub(super) figures: Map<String, Value>,
+    #[serde(rename = "sound")]
+    pub(super) passed: bool,
+    #[serde(default, rename = "rejected")]
+    pub(super) inconclusive: bool,
+    #[serde(default, rename = "why")]
+    pub(super) reason: String,
 }
 
 /// The result of running the test suites against one seeded bug.
 #[derive(Debug, Deserialize)]
 pub(super) struct SeededBugResult {
     pub(super) seeded_bug: String,
-    pub(super) does: String,
+    #[serde(rename = "does")]
+    pub(super) description: String,
     pub(super) found: bool,
     pub(super) by: Vec<Detection>,
     #[serde(default)]
@@ -68,7 +60,8 @@ pub(super) struct SeededBugResult {
 /// A test that found a seeded bug, and how long it took.
 #[derive(Debug, Deserialize)]
 pub(super) struct Detection {
-    pub(super) instrument: String,
+    #[serde(rename = "instrument")]
+    pub(super) suite: String,
     pub(super) test: String,
     pub(super) seconds: f64,
 }
@@ -116,7 +109,7 @@ impl Results {
         } else if !value["seeded_bug"].is_null() {
             self.seeded.push(serde_json::from_value(value)?);
         } else {
-            bail!("no instrument writes such a line");
+            bail!("the line is not a result of any test suite");
         }
         Ok(())
     }

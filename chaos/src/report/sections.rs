@@ -8,11 +8,11 @@ use trellis_checker::Invariant;
 use super::results::Results;
 use crate::result::{RunResult, RunVerdict};
 
-fn sound_chaos_runs(results: &Results) -> impl Iterator<Item = &RunResult> {
+fn passing_chaos_runs(results: &Results) -> impl Iterator<Item = &RunResult> {
     results
         .chaos
         .iter()
-        .filter(|run| run.verdict == RunVerdict::Sound)
+        .filter(|run| run.verdict == RunVerdict::Passed)
 }
 
 fn write_invariants(out: &mut String, invariants: &[Invariant]) -> Result<()> {
@@ -26,9 +26,9 @@ pub(super) fn write_managed_queues(out: &mut String, results: &Results) -> Resul
     let sims = results
         .sims
         .iter()
-        .filter(|run| run.sound)
+        .filter(|run| run.passed)
         .map(|run| (0, &run.managed));
-    let chaos = sound_chaos_runs(results).map(|run| (1 + usize::from(run.groups), &run.managed));
+    let chaos = passing_chaos_runs(results).map(|run| (1 + usize::from(run.groups), &run.managed));
     let mut rows: BTreeMap<&str, [u64; 3]> = BTreeMap::new();
     for (column, counts) in sims.chain(chaos) {
         for (counter, count) in counts {
@@ -37,7 +37,7 @@ pub(super) fn write_managed_queues(out: &mut String, results: &Results) -> Resul
     }
     writeln!(out, "\n## Managed queues\n")?;
     if rows.is_empty() {
-        writeln!(out, "No sound run had managed load.")?;
+        writeln!(out, "No passing run had managed load.")?;
         return Ok(());
     }
     writeln!(
@@ -47,7 +47,7 @@ pub(super) fn write_managed_queues(out: &mut String, results: &Results) -> Resul
     write_invariants(out, &Invariant::MANAGED)?;
     writeln!(
         out,
-        "\n| in sound runs | simulation | chaos, one group | chaos, two groups |"
+        "\n| in passing runs | simulation | chaos, one group | chaos, two groups |"
     )?;
     writeln!(out, "| --- | --- | --- | --- |")?;
     for (counter, [simulation, one_group, two_groups]) in rows {
@@ -60,12 +60,12 @@ pub(super) fn write_managed_queues(out: &mut String, results: &Results) -> Resul
 }
 
 pub(super) fn write_groups(out: &mut String, results: &Results) -> Result<()> {
-    let runs: Vec<_> = sound_chaos_runs(results)
+    let runs: Vec<_> = passing_chaos_runs(results)
         .filter(|item| item.groups)
         .collect();
     writeln!(out, "\n## Groups\n")?;
     if runs.is_empty() {
-        writeln!(out, "No sound run had two groups.")?;
+        writeln!(out, "No passing run had two groups.")?;
         return Ok(());
     }
     writeln!(

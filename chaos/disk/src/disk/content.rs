@@ -11,13 +11,21 @@ use std::{
 
 use rand::{RngExt, rngs::StdRng};
 
-use super::KeepData;
-
 /// The unit of the simulated page cache. With [`KeepData::Pages`], a page survives entirely or not at all.
 const PAGE_BYTES: usize = 4096;
 
 /// The unit that a disk writes atomically. An overwrite of durable data is torn only at a sector boundary.
 const SECTOR_BYTES: u64 = 512;
+
+/// Selects which of a file's unsynced writes survive a power cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeepData {
+    Nothing,
+    /// A random prefix of the writes survives, and the last of them may be torn.
+    Prefix,
+    /// A random subset of the dirty pages survives, as if the disk had reordered the writes.
+    Pages,
+}
 
 /// The durable and unsynced contents of a file.
 ///

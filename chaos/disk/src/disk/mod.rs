@@ -12,6 +12,7 @@
 
 mod attributes;
 mod content;
+mod directory;
 mod entries;
 mod power;
 #[cfg(test)]
@@ -31,8 +32,9 @@ use fuser::{Errno, FileType};
 
 pub use attributes::AttributeChanges;
 use content::FileContent;
-use entries::{DirEntries, EntryChange};
-pub use power::{KeepData, KeepEntries, PowerCutLoss};
+pub use content::KeepData;
+use directory::{DirEntries, EntryChange};
+pub use power::{KeepEntries, PowerCutLoss};
 
 /// The inode number of the root directory.
 pub const ROOT: u64 = 1;

@@ -4,17 +4,7 @@ use fuser::Errno;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 
-use super::{Disk, InodeData};
-
-/// Selects which of a file's unsynced writes survive a power cut.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeepData {
-    Nothing,
-    /// A random prefix of the writes survives, and the last of them may be torn.
-    Prefix,
-    /// A random subset of the dirty pages survives, as if the disk had reordered the writes.
-    Pages,
-}
+use super::{Disk, InodeData, content::KeepData};
 
 /// Selects which unsynced changes to directory entries survive a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,9 +24,11 @@ pub struct PowerCutLoss {
     /// The number of unsynced bytes that survived.
     pub bytes_kept: u64,
     /// The number of unsynced entry changes that were lost.
-    pub names: u64,
+    #[serde(rename = "names")]
+    pub entries: u64,
     /// The number of unsynced entry changes that survived.
-    pub names_kept: u64,
+    #[serde(rename = "names_kept")]
+    pub entries_kept: u64,
 }
 
 impl Disk {
@@ -62,10 +54,10 @@ impl Disk {
         };
         for change in std::mem::take(&mut self.unsynced_entries) {
             if change.seq <= last_kept_seq {
-                loss.names_kept += 1;
+                loss.entries_kept += 1;
                 self.persist_entry_change(change);
             } else {
-                loss.names += 1;
+                loss.entries += 1;
                 if let Some(ino) = change.target {
                     self.drop_ref(ino);
                 }

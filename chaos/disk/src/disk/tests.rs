@@ -132,7 +132,7 @@ fn in_journal_mode_any_later_sync_makes_an_entry_durable() {
     fixture.disk.sync(second).expect("a sync");
     fixture.create_file("third");
     let loss = fixture.power_cut();
-    assert_eq!(loss.names, 1);
+    assert_eq!(loss.entries, 1);
     assert_eq!(fixture.read_text("second").as_deref(), Ok("2"));
     assert_eq!(
         fixture.read_text("first").as_deref(),
@@ -313,7 +313,7 @@ fn a_prefix_of_the_entry_changes_survives() {
         let result = fixture
             .disk
             .power_cut(KeepData::Nothing, KeepEntries::Prefix, seed);
-        let kept = result.expect("a power cut").names_kept as usize;
+        let kept = result.expect("a power cut").entries_kept as usize;
         let found = ["a", "b", "c"].map(|name| fixture.disk.resolve(name).is_ok());
         assert_eq!(found, [kept > 0, kept > 1, kept > 2]);
         outcome_counts[kept] += 1;

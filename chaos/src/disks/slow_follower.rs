@@ -18,9 +18,9 @@ use trellis_tests::Client;
 use trellis_types::{Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::{
-    Outcome, ScenarioContext,
-    cluster::{Cluster, NODES},
+use super::{context::ScenarioContext, outcome::Outcome};
+use crate::{
+    cluster::{INITIAL_MEMBERS, LoopbackSetup, node_name},
     result::FaultRecord,
 };
 
@@ -65,7 +65,7 @@ impl PutLoad {
                         };
                         let job = match client.request(&put)? {
                             Reply::Inserted(job) => job,
-                            other => anyhow::bail!("a put was answered {other:?}"),
+                            other => anyhow::bail!("unexpected reply to a put: {other:?}"),
                         };
                         samples.push((current_phase, start.elapsed()));
                         client.expect_reply(&Request::Delete(job), &Reply::Deleted)?;
@@ -106,11 +106,11 @@ fn fault_record(
     FaultRecord {
         fault: number,
         kind: context.name.to_owned(),
-        with: None,
-        seen: description.to_owned(),
-        nodes: vec![Cluster::name(node)],
+        paired_with: None,
+        observation: description.to_owned(),
+        nodes: vec![node_name(node)],
         from: 0,
-        to: context.args.seconds * SECOND,
+        to: context.settings.seconds * SECOND,
         gap_ms: 0,
     }
 }
@@ -142,16 +142,17 @@ fn summarize(samples: &[LatencySample], phases: &[u32]) -> LatencySummary {
 /// Makes a follower's disk 100 times slower and then freezes the follower, twice each, with a healthy phase before each
 /// fault.
 pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
-    let mut config = context.config.clone();
-    config.sync_backing_files = true;
-    let mut cluster = Cluster::start(config)?;
-    let leader = cluster.leader(&[0, 1, 2])?;
-    let victim = (leader + 1) % NODES;
-    let others: Vec<SocketAddr> = (0..NODES)
+    let mut cluster = context.launch_with(&LoopbackSetup {
+        sync_backing_files: true,
+        ..LoopbackSetup::default()
+    })?;
+    let leader = cluster.wait_for_sole_leader()?;
+    let victim = (leader + 1) % INITIAL_MEMBERS;
+    let others: Vec<SocketAddr> = (0..INITIAL_MEMBERS)
         .filter(|node| *node != victim)
         .map(|node| cluster.client_address(node))
         .collect();
-    let duration = Duration::from_secs(context.args.seconds);
+    let duration = Duration::from_secs(context.settings.seconds);
     let load = PutLoad::start(&others)?;
     // Let the nodes and clients warm up.
     thread::sleep(Duration::from_secs(3));
@@ -163,14 +164,14 @@ pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
         load.set_phase(4 * round + 2);
         for operation in ["sync", "write"] {
             let rule = format!("on {operation} slow 100");
-            cluster.disk(victim).send(&rule)?;
+            cluster.disk(victim)?.send(&rule)?;
         }
         thread::sleep(duration / rounds);
-        slowed_operations += cluster.disk(victim).rule_hits()?;
-        cluster.disk(victim).send("off all")?;
+        slowed_operations += cluster.disk(victim)?.rule_hits()?;
+        cluster.disk(victim)?.send("off all")?;
         // Exclude the time in which the follower catches up.
         load.set_phase(0);
-        cluster.wait_until_ready(&[victim])?;
+        cluster.wait_until_serving(&[victim])?;
         thread::sleep(Duration::from_secs(2));
         load.set_phase(4 * round + 3);
         thread::sleep(duration / (2 * rounds));
@@ -179,10 +180,10 @@ pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
         thread::sleep(duration / rounds);
         load.set_phase(0);
         cluster.signal(victim, Signal::CONT);
-        cluster.wait_until_ready(&[victim])?;
+        cluster.wait_until_serving(&[victim])?;
         thread::sleep(Duration::from_secs(2));
     }
-    let final_leader = cluster.leader(&[0, 1, 2])?;
+    let final_leader = cluster.wait_for_sole_leader()?;
     let samples = load.stop()?;
     let baseline = summarize(&samples, &[1, 3, 5, 7]);
     let slowed = summarize(&samples, &[2, 6]);
@@ -192,14 +193,14 @@ pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
         |measured: &LatencySummary| to_millis(measured.p99) / to_millis(baseline.p99).max(0.001);
     let (slow_ratio, stop_ratio) = (ratio(&slowed), ratio(&stopped));
     println!("puts of {CLIENTS_PER_NODE} clients on each of the other two nodes");
-    println!("                      puts    p50 ms    p99 ms  p99 to calm");
+    println!("                      puts    p50 ms    p99 ms  p99 ratio");
     for (name, summary) in [
-        ("calm", &baseline),
+        ("baseline", &baseline),
         ("follower's disk x100", &slowed),
-        ("follower stopped", &stopped),
+        ("follower frozen", &stopped),
     ] {
         println!(
-            "{name:20} {:6} {:9.2} {:9.2} {:12.2}",
+            "{name:20} {:6} {:9.2} {:9.2} {:10.2}",
             summary.puts,
             to_millis(summary.p50),
             to_millis(summary.p99),
@@ -207,13 +208,11 @@ pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
         );
     }
     let mut outcome = Outcome {
-        checked_history: None,
         faults: vec![
             fault_record(context, 29, "a follower's disk 100 times slower", victim),
-            fault_record(context, 6, "a follower stopped", victim),
+            fault_record(context, 7, "a frozen follower", victim),
         ],
-        figures: serde_json::Map::new(),
-        failures: Vec::new(),
+        ..Outcome::default()
     };
     for (name, summary) in [
         ("calm", &baseline),
@@ -221,22 +220,22 @@ pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
         ("stopped", &stopped),
     ] {
         outcome = outcome
-            .figure(&format!("{name}_puts"), summary.puts)
-            .figure(&format!("{name}_p50_ms"), to_millis(summary.p50))
-            .figure(&format!("{name}_p99_ms"), to_millis(summary.p99));
+            .measurement(&format!("{name}_puts"), summary.puts)
+            .measurement(&format!("{name}_p50_ms"), to_millis(summary.p50))
+            .measurement(&format!("{name}_p99_ms"), to_millis(summary.p99));
     }
     Ok(outcome
-        .figure("slow_to_calm", slow_ratio)
-        .figure("stopped_to_calm", stop_ratio)
-        .figure("slowed_operations", slowed_operations)
-        .figure("leader_stayed", final_leader == leader)
-        .require(slowed_operations > 0, "nothing was slowed down")
+        .measurement("slow_to_calm", slow_ratio)
+        .measurement("stopped_to_calm", stop_ratio)
+        .measurement("slowed_operations", slowed_operations)
+        .measurement("leader_stayed", final_leader == leader)
+        .require(slowed_operations > 0, "no operation was slowed")
         .require(
             slow_ratio <= P99_RATIO_MAX,
-            format!("a slow follower's p99 is {slow_ratio:.2} times the calm one"),
+            format!("with a slow follower, p99 is {slow_ratio:.2} times the baseline"),
         )
         .require(
             stop_ratio <= P99_RATIO_MAX,
-            format!("a stopped follower's p99 is {stop_ratio:.2} times the calm one"),
+            format!("with a frozen follower, p99 is {stop_ratio:.2} times the baseline"),
         ))
 }

@@ -7,11 +7,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rustix::process::Signal;
 use trellis_checker::history::NodeEvent;
 
-use super::{
-    Outcome, ScenarioContext,
-    cluster::{Cluster, NODES},
-    wait_until, workload,
-};
+use super::{context::ScenarioContext, outcome::Outcome, workload::Workload};
+use crate::cluster::{INITIAL_MEMBERS, poll_until};
 
 /// How long it may take for the rule to trigger, or for a node to exit.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,30 +16,29 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// One write to a follower's log is lost or lands a page too far, and the follower is then killed and restarted. It
 /// must either refuse to start or run without violating an invariant.
 pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
-    let mut random = StdRng::seed_from_u64(context.args.seed);
-    let mut cluster = Cluster::start(context.config.clone())?;
-    let args = &context.args;
-    let rounds = args.rounds.min(6);
-    let workload = workload::Workload::start(
+    let mut random = StdRng::seed_from_u64(context.seed);
+    let mut cluster = context.launch()?;
+    let rounds = context.settings.rounds.min(6);
+    let workload = Workload::start(
         &cluster,
         context.name,
-        args.seed,
-        &args.profile,
+        context.seed,
+        &context.settings.profile,
         u64::from(rounds),
     )?;
     let (mut refused_starts, mut successful_starts, mut error_lines) = (0, 0, Vec::new());
     for round in 0..rounds {
         workload.wait_for_replies(&cluster, 200)?;
-        let leader = cluster.leader(&[0, 1, 2])?;
-        let node = (leader + 1) % NODES;
+        let leader = cluster.wait_for_sole_leader()?;
+        let node = (leader + 1) % INITIAL_MEMBERS;
         let effect = ["lose", "misdirect"][round as usize % 2];
         let rule = format!(
             "on write {effect} path=log/*.segment times=1 after={}",
             random.random_range(0..40)
         );
-        cluster.disk(node).send(&rule)?;
-        wait_until("a write to go wrong", TIMEOUT, || {
-            Ok(cluster.disk(node).rule_hits()? > 0)
+        cluster.disk(node)?.send(&rule)?;
+        poll_until("a write to be lost or misdirected", TIMEOUT, || {
+            Ok(cluster.disk(node)?.rule_hits()? > 0)
         })?;
         workload.record_fault_start(36, &rule, &[node]);
         // Let intact writes follow, so that the damage is not a torn write at the end of the log.
@@ -50,9 +46,9 @@ pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
         cluster.signal(node, Signal::KILL);
         cluster.wait_for_exit(node, TIMEOUT)?;
         workload.record_node_event(node, NodeEvent::Killed);
-        cluster.disk(node).send("off all")?;
-        cluster.start_node(node)?;
-        match cluster.wait_until_ready(&[node]) {
+        cluster.disk(node)?.send("off all")?;
+        cluster.start(node)?;
+        match cluster.wait_until_serving(&[node]) {
             Ok(_) => successful_starts += 1,
             Err(error) => {
                 let last_line = cluster
@@ -70,15 +66,15 @@ pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
                 refused_starts += 1;
                 error_lines.push(last_line);
                 // Follow the error message's advice: empty the data directory, so that the node joins again.
-                for entry in fs::read_dir(cluster.disk(node).path())? {
+                for entry in fs::read_dir(cluster.disk(node)?.path())? {
                     let path = entry?.path();
                     match path.is_dir() {
                         true => fs::remove_dir_all(path)?,
                         false => fs::remove_file(path)?,
                     }
                 }
-                cluster.start_node(node)?;
-                cluster.wait_until_ready(&[node])?;
+                cluster.start(node)?;
+                cluster.wait_until_serving(&[node])?;
             }
         }
         workload.record_node_event(node, NodeEvent::Started);
@@ -87,8 +83,8 @@ pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
     workload.wait_for_replies(&cluster, 100)?;
     let checked_history = workload.finish_and_check(&cluster)?;
     Ok(Outcome::from_history(checked_history)
-        .figure("writes_gone_wrong", rounds)
-        .figure("starts_refused", refused_starts)
-        .figure("starts_none_the_worse", successful_starts)
-        .figure("lines", error_lines))
+        .measurement("writes_gone_wrong", rounds)
+        .measurement("starts_refused", refused_starts)
+        .measurement("starts_none_the_worse", successful_starts)
+        .measurement("lines", error_lines))
 }

@@ -9,10 +9,10 @@ use trellis_testkit::process::trellis_binary;
 
 /// Runs a scenario in a child process, and fails with that process's output unless it passes.
 fn assert_passes(scenario: &str, rounds: u32) {
-    let program = Path::new(env!("CARGO_BIN_EXE_trellis-chaos-disk"));
+    let program = Path::new(env!("CARGO_BIN_EXE_trellis-chaos"));
     let output = Command::new(program)
-        .args(["story", scenario, "--rounds", &rounds.to_string()])
-        .arg("--trellis")
+        .args(["disks", scenario, "--rounds", &rounds.to_string()])
+        .arg("--binary")
         .arg(trellis_binary().expect("a trellis binary"))
         .stdin(Stdio::null())
         .output()

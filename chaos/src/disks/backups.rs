@@ -10,13 +10,14 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use serde_json::{Map, Value};
+use serde_json::Value;
+use trellis_chaos_disk::Mount;
 use trellis_testkit::process::{LaunchConfig, NodeProcess, clean_command, free_base_port};
 use trellis_tests::Client;
 use trellis_types::TubeName;
 
-use super::{Outcome, ScenarioContext, wait_until};
-use crate::Mount;
+use super::{context::ScenarioContext, outcome::Outcome};
+use crate::cluster::poll_until;
 
 /// The operations that modify a file system, as fault rules name them.
 const OPERATIONS: [&str; 3] = ["write", "sync", "create"];
@@ -28,7 +29,7 @@ const JOB_COUNT: u64 = 30;
 
 /// A node on an ordinary disk, and a faulty file system to which the tested commands write.
 struct BackupFixture<'a> {
-    context: &'a ScenarioContext,
+    context: &'a ScenarioContext<'a>,
     node: NodeProcess,
     disk: Mount,
     /// A complete backup on the ordinary disk, which is the input for restores.
@@ -38,7 +39,7 @@ struct BackupFixture<'a> {
 
 impl BackupFixture<'_> {
     fn spawn(&self, args: &[&str]) -> Result<Child> {
-        let mut command = clean_command(&self.context.config.trellis_program);
+        let mut command = clean_command(&self.context.settings.programs.server);
         command
             .args(args)
             .env("TRELLIS_ADDR", format!("http://{}", self.node.launch.admin))
@@ -65,10 +66,14 @@ impl BackupFixture<'_> {
         self.disk.send(&hang_rule)?;
         let mut child = self.spawn(args)?;
         let mut has_exited = false;
-        wait_until("a power cut, or the end", TIMEOUT, || {
-            has_exited = child.try_wait()?.is_some();
-            Ok(has_exited || self.disk.rule_hits()? > 0)
-        })?;
+        poll_until(
+            "the rule to trigger or the command to exit",
+            TIMEOUT,
+            || {
+                has_exited = child.try_wait()?.is_some();
+                Ok(has_exited || self.disk.rule_hits()? > 0)
+            },
+        )?;
         let was_cut = self.disk.rule_hits()? > 0;
         if was_cut {
             let sync_mode = ["names strict", "names journal"][self.random.random_range(0..2)];
@@ -96,7 +101,7 @@ pub(super) fn power_cuts(context: &ScenarioContext) -> Result<Outcome> {
     let mut node = NodeProcess::new(LaunchConfig::at(
         Ipv4Addr::LOCALHOST,
         free_base_port()?,
-        &context.config.trellis_program,
+        &context.settings.programs.server,
         "trellis-0".to_owned(),
         path_of("node"),
     ));
@@ -110,24 +115,19 @@ pub(super) fn power_cuts(context: &ScenarioContext) -> Result<Outcome> {
         context,
         node,
         disk: Mount::spawn(
-            &context.config.disk_program,
+            &context.settings.programs.disk,
             &path_of("mounted"),
             &path_of("disk"),
             false,
         )?,
         backup_path: path_of("jobs.trellis").display().to_string(),
-        random: StdRng::seed_from_u64(context.args.seed),
+        random: StdRng::seed_from_u64(context.seed),
     };
     let backup = fixture.backup_path.clone();
     let (code, response) = fixture.run_command(&["backup", "save", &backup, "--json"])?;
     ensure!(code == 0, "{response}");
 
-    let mut outcome = Outcome {
-        checked_history: None,
-        faults: Vec::new(),
-        figures: Map::new(),
-        failures: Vec::new(),
-    };
+    let mut outcome = Outcome::default();
     let saves = cut_at_each_operation(
         &mut fixture,
         path_of("mounted").as_path(),
@@ -140,11 +140,11 @@ pub(super) fn power_cuts(context: &ScenarioContext) -> Result<Outcome> {
     )?;
     for (command, (cuts, complete)) in [("save", saves), ("restore", restores)] {
         context.log(format!(
-            "{command}: {cuts} power cuts, {complete} behind its end"
+            "{command}: {cuts} power cuts, {complete} of which left a complete result"
         ));
         outcome = outcome
-            .figure(&format!("{command}_power_cuts"), cuts)
-            .figure(&format!("{command}_whole"), complete)
+            .measurement(&format!("{command}_power_cuts"), cuts)
+            .measurement(&format!("{command}_whole"), complete)
             .require(cuts > 2, format!("only {cuts} power cuts hit `{command}`"));
     }
     Ok(outcome)
@@ -161,7 +161,7 @@ fn cut_at_each_operation(
 ) -> Result<(u64, u64)> {
     let (mut cuts, mut complete) = (0, 0);
     // Five rounds or fewer use a larger step and so skip some operations.
-    let step = u64::from(10 / fixture.context.args.rounds.clamp(1, 10));
+    let step = u64::from(10 / fixture.context.settings.rounds.clamp(1, 10));
     for operation in OPERATIONS {
         let mut after = 0;
         loop {
@@ -204,7 +204,10 @@ fn save_with_power_cut(
         return Ok(Some(false));
     }
     let (code, response) = fixture.run_command(&["backup", "verify", &file, "--json"])?;
-    ensure!(code == 0, "a power cut left half a backup: {response}");
+    ensure!(
+        code == 0,
+        "a power cut left an incomplete backup: {response}"
+    );
     ensure!(response["jobs"] == JOB_COUNT, "{response}");
     Ok(Some(true))
 }
@@ -226,12 +229,12 @@ fn restore_with_power_cut(
     let was_complete = match code {
         0 => false,
         1 => true,
-        _ => bail!("restored again: {code}: {second_response}"),
+        _ => bail!("the second restore exited with {code}: {second_response}"),
     };
     let (code, response) = fixture.run_command(&["recover", "--json", "--data-dir", &data_dir])?;
     ensure!(
         code == 0 && response["jobs"] == JOB_COUNT,
-        "{code}: {response}; the second restore said {second_response}"
+        "{code}: {response}; the second restore printed {second_response}"
     );
     Ok(Some(was_complete))
 }

@@ -7,12 +7,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use serde_json::json;
 use trellis_checker::history::NodeEvent;
 
-use super::{
-    Outcome, ScenarioContext,
-    cluster::{Cluster, NODES},
-    sync_error::post,
-    workload,
-};
+use super::{context::ScenarioContext, outcome::Outcome, sync_error::post, workload::Workload};
+use crate::cluster::INITIAL_MEMBERS;
 
 /// Cuts the power of `count` random nodes at once in each round. The rounds differ in which unsynced data survives.
 pub(super) fn power_cuts(
@@ -20,26 +16,25 @@ pub(super) fn power_cuts(
     count: usize,
     profile: &str,
 ) -> Result<Outcome> {
-    let mut random = StdRng::seed_from_u64(context.args.seed);
-    let mut cluster = Cluster::start(context.config.clone())?;
-    let args = &context.args;
-    let faults = u64::from(args.rounds);
-    let workload = workload::Workload::start(&cluster, context.name, args.seed, profile, faults)?;
+    let mut random = StdRng::seed_from_u64(context.seed);
+    let mut cluster = context.launch()?;
+    let faults = u64::from(context.settings.rounds);
+    let workload = Workload::start(&cluster, context.name, context.seed, profile, faults)?;
     let (mut bytes_lost, mut bytes_kept, mut entries_lost, mut slowest_ready_ms) = (0, 0, 0, 0);
-    for round in 1..=args.rounds {
+    for round in 1..=context.settings.rounds {
         workload.wait_for_replies(&cluster, 300)?;
-        let mut victims: Vec<usize> = (0..NODES).collect();
+        let mut victims: Vec<usize> = (0..INITIAL_MEMBERS).collect();
         victims.shuffle(&mut random);
         victims.truncate(count);
         // Delay syncs, as a real disk does, so that there is unsynced data when the power is cut.
         for node in &victims {
-            cluster.disk(*node).send("on sync delay 15")?;
+            cluster.disk(*node)?.send("on sync delay 15")?;
         }
         // In every second round, also start a snapshot, so that new files and directory entries are unsynced too.
         if round % 2 == 0 {
             let sync_mode = ["names strict", "names journal"][round as usize / 2 % 2];
             for node in &victims {
-                cluster.disk(*node).send(sync_mode)?;
+                cluster.disk(*node)?.send(sync_mode)?;
                 let admin = cluster.admin_address(*node);
                 // The request ends at the latest when the node is killed, so the thread is not joined.
                 thread::spawn(move || post(admin, "/v1/snapshot"));
@@ -61,9 +56,9 @@ pub(super) fn power_cuts(
         }
         victims.shuffle(&mut random);
         for node in &victims {
-            cluster.start_node(*node)?;
+            cluster.start(*node)?;
         }
-        let ready_after = cluster.wait_until_ready(&victims)?;
+        let ready_after = cluster.wait_until_serving(&victims)?;
         slowest_ready_ms = slowest_ready_ms.max(ready_after.as_millis() as u64);
         for node in &victims {
             workload.record_node_event(*node, NodeEvent::Started);
@@ -78,40 +73,45 @@ pub(super) fn power_cuts(
     workload.wait_for_replies(&cluster, 100)?;
     let checked_history = workload.finish_and_check(&cluster)?;
     Ok(Outcome::from_history(checked_history)
-        .figure("power_cuts", args.rounds)
-        .figure("nodes_at_once", count)
-        .figure("unsynced_bytes_lost", bytes_lost)
-        .figure("unsynced_bytes_that_survived", bytes_kept)
-        .figure("unsynced_names_lost", entries_lost)
-        .figure("slowest_ready_ms", slowest_ready_ms)
+        .measurement("power_cuts", context.settings.rounds)
+        .measurement("nodes_at_once", count)
+        .measurement("unsynced_bytes_lost", bytes_lost)
+        .measurement("unsynced_bytes_that_survived", bytes_kept)
+        .measurement("unsynced_names_lost", entries_lost)
+        .measurement("slowest_ready_ms", slowest_ready_ms)
         .require(
             bytes_lost + entries_lost > 0,
-            "no power cut took anything: nothing was shown",
+            "no power cut lost any data, so the faults had no effect",
         ))
 }
 
 /// Tests the test setup: if all disks ignore syncs, a power cut loses acknowledged jobs, and the checker must notice.
 pub(super) fn ignored_syncs(context: &ScenarioContext) -> Result<Outcome> {
-    let mut cluster = Cluster::start(context.config.clone())?;
-    let args = &context.args;
-    let workload = workload::Workload::start(&cluster, context.name, args.seed, &args.profile, 1)?;
+    let mut cluster = context.launch()?;
+    let workload = Workload::start(
+        &cluster,
+        context.name,
+        context.seed,
+        &context.settings.profile,
+        1,
+    )?;
     workload.wait_for_replies(&cluster, 300)?;
-    let all_nodes: Vec<usize> = (0..NODES).collect();
+    let all_nodes: Vec<usize> = (0..INITIAL_MEMBERS).collect();
     for node in &all_nodes {
-        cluster.disk(*node).send("on sync lie")?;
+        cluster.disk(*node)?.send("on sync lie")?;
     }
     workload.wait_for_replies(&cluster, 300)?;
     let mut ignored_count = 0;
     for node in &all_nodes {
-        ignored_count += cluster.disk(*node).rule_hits()?;
+        ignored_count += cluster.disk(*node)?.rule_hits()?;
     }
     let losses = cluster.cut_power(&all_nodes, "keep=nothing", 1)?;
-    workload.record_fault_start(31, "power cut of disks that lied", &all_nodes);
+    workload.record_fault_start(31, "power cut after ignored syncs", &all_nodes);
     for node in &all_nodes {
         workload.record_node_event(*node, NodeEvent::Killed);
-        cluster.start_node(*node)?;
+        cluster.start(*node)?;
     }
-    cluster.wait_until_ready(&all_nodes)?;
+    cluster.wait_until_serving(&all_nodes)?;
     for node in &all_nodes {
         workload.record_node_event(*node, NodeEvent::Started);
     }
@@ -122,8 +122,8 @@ pub(super) fn ignored_syncs(context: &ScenarioContext) -> Result<Outcome> {
         .first_violated()
         .map(|invariant| format!("{invariant:?}"));
     Ok(Outcome::from_history(checked_history)
-        .figure("lies", ignored_count)
-        .figure("lost", json!(losses))
-        .figure("found_broken", json!(first_violated))
-        .require(ignored_count > 0, "no sync lied"))
+        .measurement("lies", ignored_count)
+        .measurement("lost", json!(losses))
+        .measurement("found_broken", json!(first_violated))
+        .require(ignored_count > 0, "no sync was ignored"))
 }

@@ -12,11 +12,16 @@ use anyhow::{Context as _, Result, ensure};
 use rand::{SeedableRng, rngs::StdRng, seq::SliceRandom as _};
 use rustix::process::Signal;
 use serde_json::{Map, Value};
+use trellis_testkit::admin;
 use trellis_tests::Client;
 use trellis_types::JobId;
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::{Outcome, ScenarioContext, cluster::Cluster, result::FaultRecord, wait_until};
+use super::{context::ScenarioContext, outcome::Outcome};
+use crate::{
+    cluster::{Cluster, poll_until},
+    result::FaultRecord,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECTOR_BYTES: usize = 512;
@@ -74,13 +79,13 @@ type Files = BTreeMap<String, Vec<u8>>;
 /// cluster.
 pub(super) fn damaged_files(context: &ScenarioContext) -> Result<Outcome> {
     let mut kinds = FILE_KINDS;
-    kinds[1..].shuffle(&mut StdRng::seed_from_u64(context.args.seed));
+    kinds[1..].shuffle(&mut StdRng::seed_from_u64(context.seed));
     // The default number of rounds covers all kinds.
-    let count = match context.args.rounds {
+    let count = match context.settings.rounds {
         rounds @ ..10 => rounds as usize,
         _ => kinds.len(),
     };
-    let (mut faults, mut failures, mut figures) = (Vec::new(), Vec::new(), Map::new());
+    let (mut faults, mut failures, mut measurements) = (Vec::new(), Vec::new(), Map::new());
     for kind in &kinds[..count] {
         for damage in DAMAGES {
             let case = format!("{}, {damage:?}", kind.0);
@@ -89,13 +94,13 @@ pub(super) fn damaged_files(context: &ScenarioContext) -> Result<Outcome> {
                 "failed"
             });
             context.log(format!("{case}: {outcome}"));
-            let count = figures.entry(outcome).or_insert(0.into());
+            let count = measurements.entry(outcome).or_insert(0.into());
             *count = Value::from(count.as_u64().unwrap_or_default() + 1);
             faults.push(FaultRecord {
                 fault: 59,
                 kind: context.name.to_owned(),
-                with: None,
-                seen: format!("{case}: {outcome}"),
+                paired_with: None,
+                observation: format!("{case}: {outcome}"),
                 nodes: Vec::new(),
                 from: 0,
                 to: 0,
@@ -106,16 +111,16 @@ pub(super) fn damaged_files(context: &ScenarioContext) -> Result<Outcome> {
     Ok(Outcome {
         checked_history: None,
         faults,
-        figures,
+        measurements,
         failures,
     })
 }
 
 fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Result<&'static str> {
-    let mut cluster = Cluster::start(context.config.clone())?;
-    let intact = cluster.leader(&[0, 1, 2])?;
+    let mut cluster = context.launch()?;
+    let intact = cluster.wait_for_sole_leader()?;
     let (damaged, lagging) = ((intact + 1) % 3, (intact + 2) % 3);
-    let directory = cluster.disk(damaged).path().to_owned();
+    let directory = cluster.disk(damaged)?.path().to_owned();
     let mut jobs = BTreeMap::new();
 
     put_jobs(&cluster, damaged, &mut jobs)?;
@@ -136,13 +141,13 @@ fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Resul
         return Ok("no older version");
     }
 
-    cluster.start_node(lagging)?;
-    cluster.start_node(damaged)?;
-    wait_until("the damaged node to serve or stop", TIMEOUT, || {
-        Ok(cluster.has_exited(damaged) || cluster.is_ready(lagging))
+    cluster.start(lagging)?;
+    cluster.start(damaged)?;
+    poll_until("the damaged node to serve or stop", TIMEOUT, || {
+        Ok(cluster.has_exited(damaged) || cluster.is_serving(lagging))
     })?;
-    cluster.start_node(intact)?;
-    wait_until("all acknowledged jobs", TIMEOUT, || {
+    cluster.start(intact)?;
+    poll_until("all acknowledged jobs", TIMEOUT, || {
         Ok(cluster.has_exited(intact) || has_all_jobs(&cluster, lagging, &jobs))
     })
     .with_context(|| cluster.log_tails())?;
@@ -158,11 +163,11 @@ fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Resul
         kind.0 == SEGMENT && matches!(damage, Damage::ZeroedAtEnd | Damage::RolledBack);
     ensure!(
         is_undetectable,
-        "the damaged node took part\n{}",
+        "the damaged node participated in the cluster\n{}",
         cluster.log_tails()
     );
     recover(&mut cluster, intact, [damaged, lagging])?;
-    wait_until("all jobs after the recovery", TIMEOUT, || {
+    poll_until("all jobs after the recovery", TIMEOUT, || {
         Ok(has_all_jobs(&cluster, lagging, &jobs))
     })?;
     Ok("detected by the intact node")
@@ -231,7 +236,7 @@ fn recover(cluster: &mut Cluster, survivor: usize, others: [usize; 2]) -> Result
         cluster.run_offline(node, &["rebuild"])?;
     }
     for node in [survivor, others[0], others[1]] {
-        cluster.start_node(node)?;
+        cluster.start(node)?;
     }
     Ok(())
 }
@@ -266,16 +271,16 @@ fn has_all_jobs(cluster: &Cluster, node: usize, jobs: &BTreeMap<JobId, String>) 
 }
 
 fn take_snapshot(cluster: &Cluster, node: usize) -> Result<()> {
-    let applied = cluster.status(node)?["applied"].as_u64();
-    wait_until("a snapshot", TIMEOUT, || {
-        trellis_testkit::admin::http_request(
+    let applied = admin::status(cluster.admin_address(node))?["applied"].as_u64();
+    poll_until("a snapshot", TIMEOUT, || {
+        admin::http_request(
             cluster.admin_address(node),
             "POST",
             "/v1/snapshot",
             "{}",
             TIMEOUT,
         )?;
-        Ok(cluster.status(node)?["snapshot"].as_u64() >= applied)
+        Ok(admin::status(cluster.admin_address(node))?["snapshot"].as_u64() >= applied)
     })
     .map(drop)
 }

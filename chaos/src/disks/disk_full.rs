@@ -8,16 +8,20 @@ use std::{
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use trellis_checker::history::NodeEvent;
+use trellis_testkit::admin;
 use trellis_tests::Client;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{
-    Outcome, ScenarioContext,
-    cluster::{Cluster, NODES},
-    result::FaultRecord,
+    context::ScenarioContext,
+    outcome::Outcome,
     sync_error::{heal_and_restart, post},
-    wait_until, workload,
+    workload::Workload,
+};
+use crate::{
+    cluster::{EXIT_DISK_FAILED, INITIAL_MEMBERS, LoopbackSetup, node_name, poll_until},
+    result::FaultRecord,
 };
 
 /// The setting `disk_low_bytes`: a disk with less free space than this counts as low.
@@ -51,7 +55,7 @@ fn put(address: SocketAddr, body: &'static [u8]) -> Result<Reply> {
 fn put_job(address: SocketAddr) -> Result<JobId> {
     match put(address, b"to be deleted")? {
         Reply::Inserted(job) => Ok(job),
-        other => bail!("a put was answered {other:?}"),
+        other => bail!("unexpected reply to a put: {other:?}"),
     }
 }
 
@@ -62,78 +66,82 @@ fn delete(address: SocketAddr, job: JobId) -> Result<Reply> {
 
 /// Both followers run low on disk space and then recover. Meanwhile every node must refuse puts but accept deletes.
 ///
-/// This scenario puts its own jobs, so it records no history. `make chaos STORY=disk-low` tests the same fault under a
+/// This scenario puts its own jobs, so it records no history. `make chaos SCENARIO=disk-low` tests the same fault under a
 /// recorded workload.
 pub(super) fn low_space(context: &ScenarioContext) -> Result<Outcome> {
-    let mut config = context.config.clone();
-    config.settings = vec![
-        format!("disk_low_bytes={LOW_THRESHOLD_BYTES}"),
-        "disk_low_percent=90".to_owned(),
-    ];
-    let cluster = Cluster::start(config)?;
-    let leader = cluster.leader(&[0, 1, 2])?;
+    let cluster = context.launch_with(&LoopbackSetup {
+        settings: vec![
+            format!("disk_low_bytes={LOW_THRESHOLD_BYTES}"),
+            "disk_low_percent=90".to_owned(),
+        ],
+        ..LoopbackSetup::default()
+    })?;
+    let leader = cluster.wait_for_sole_leader()?;
     // A single node that is low on space would be excluded, and puts would continue.
-    let (low_nodes, healthy) = ([(leader + 1) % NODES, (leader + 2) % NODES], leader);
+    let (low_nodes, healthy) = (
+        [
+            (leader + 1) % INITIAL_MEMBERS,
+            (leader + 2) % INITIAL_MEMBERS,
+        ],
+        leader,
+    );
     let mut jobs = Vec::new();
     for _ in 0..3 {
         jobs.push(put_job(cluster.client_address(healthy))?);
     }
 
     for low_node in low_nodes {
-        std::fs::File::create(cluster.disk(low_node).path().join("ballast"))?
+        std::fs::File::create(cluster.disk(low_node)?.path().join("ballast"))?
             .set_len(BALLAST_BYTES)?;
-        let used = cluster.disk(low_node).send("room all")?["used"].as_u64();
+        let used = cluster.disk(low_node)?.send("room all")?["used"].as_u64();
         let capacity = used.unwrap_or_default() + FREE_BYTES;
-        cluster.disk(low_node).send(&format!("room {capacity}"))?;
+        cluster.disk(low_node)?.send(&format!("room {capacity}"))?;
     }
     let start = Instant::now();
-    let refused_after = wait_until("puts to be refused", REACTION_TIMEOUT, || {
+    let refused_after = poll_until("puts to be refused", REACTION_TIMEOUT, || {
         Ok(put(cluster.client_address(healthy), b"refused?")? == Reply::OutOfMemory)
     })?;
     let mut put_replies = Vec::new();
-    for node in 0..NODES {
+    for node in 0..INITIAL_MEMBERS {
         put_replies.push(put(cluster.client_address(node), b"refused?")?);
     }
     let mut delete_replies = Vec::new();
     for (node, job) in jobs.into_iter().enumerate() {
         delete_replies.push(delete(cluster.client_address(node), job)?);
     }
-    let status = cluster.status(healthy)?.to_string();
+    let status = admin::status(cluster.admin_address(healthy))?.to_string();
 
     for low_node in low_nodes {
-        cluster.disk(low_node).send("room all")?;
+        cluster.disk(low_node)?.send("room all")?;
     }
     let duration = start.elapsed();
-    let accepted_after = wait_until("puts to be taken again", REACTION_TIMEOUT, || {
-        match put(cluster.client_address(healthy), b"taken?")? {
-            Reply::Inserted(job) => {
-                Ok(delete(cluster.client_address(healthy), job)? == Reply::Deleted)
-            }
-            _ => Ok(false),
-        }
+    let accepted_after = poll_until("puts to be accepted again", REACTION_TIMEOUT, || match put(
+        cluster.client_address(healthy),
+        b"taken?",
+    )? {
+        Reply::Inserted(job) => Ok(delete(cluster.client_address(healthy), job)? == Reply::Deleted),
+        _ => Ok(false),
     })?;
     context.log(format!(
-        "puts refused after {refused_after:?}, taken again after {accepted_after:?}; meanwhile puts: {put_replies:?}, deletes: {delete_replies:?}"
+        "puts refused after {refused_after:?}, accepted again after {accepted_after:?}; meanwhile puts: {put_replies:?}, deletes: {delete_replies:?}"
     ));
     let fault = FaultRecord {
         fault: 30,
         kind: context.name.to_owned(),
-        with: None,
-        seen: format!("{FREE_BYTES} bytes free"),
-        nodes: low_nodes.map(Cluster::name).to_vec(),
+        paired_with: None,
+        observation: format!("{FREE_BYTES} bytes free"),
+        nodes: low_nodes.map(node_name).to_vec(),
         from: 0,
         to: duration.as_nanos() as u64,
         gap_ms: 0,
     };
     let outcome = Outcome {
-        checked_history: None,
         faults: vec![fault],
-        figures: serde_json::Map::new(),
-        failures: Vec::new(),
+        ..Outcome::default()
     };
     Ok(outcome
-        .figure("refused_after_ms", refused_after.as_millis() as u64)
-        .figure("taken_again_after_ms", accepted_after.as_millis() as u64)
+        .measurement("refused_after_ms", refused_after.as_millis() as u64)
+        .measurement("taken_again_after_ms", accepted_after.as_millis() as u64)
         .require(
             put_replies.iter().all(|reply| *reply == Reply::OutOfMemory),
             format!("puts on the three nodes: {put_replies:?}"),
@@ -144,16 +152,21 @@ pub(super) fn low_space(context: &ScenarioContext) -> Result<Outcome> {
         )
         .require(
             status.contains("disk"),
-            format!("the status says nothing of disks: {status}"),
+            format!("the status does not mention disks: {status}"),
         ))
 }
 
 /// Writes to the log, state or snapshot directory of one node fail with `ENOSPC`. The node must exit with code 74, and
 /// work again after a restart.
 pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
-    let mut cluster = Cluster::start(context.config.clone())?;
-    let args = &context.args;
-    let workload = workload::Workload::start(&cluster, context.name, args.seed, &args.profile, 3)?;
+    let mut cluster = context.launch()?;
+    let workload = Workload::start(
+        &cluster,
+        context.name,
+        context.seed,
+        &context.settings.profile,
+        3,
+    )?;
     let mut exits = Vec::new();
     for (subdir, on_leader) in [
         ("log", true),
@@ -162,23 +175,23 @@ pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
         ("snapshots", true),
     ] {
         workload.wait_for_replies(&cluster, 200)?;
-        let leader = cluster.leader(&[0, 1, 2])?;
+        let leader = cluster.wait_for_sole_leader()?;
         let node = if on_leader {
             leader
         } else {
-            (leader + 1) % NODES
+            (leader + 1) % INITIAL_MEMBERS
         };
         for operation in ["write", "create"] {
             let rule = format!("on {operation} fail ENOSPC path={subdir}/*");
-            cluster.disk(node).send(&rule)?;
+            cluster.disk(node)?.send(&rule)?;
         }
         let start = Instant::now();
-        wait_until("a write to fail", EXIT_TIMEOUT, || {
+        poll_until("a write to fail", EXIT_TIMEOUT, || {
             if subdir != "log" {
                 // The state is written only occasionally, so request a snapshot to force a write now.
                 let _ = post(cluster.admin_address(node), "/v1/snapshot");
             }
-            Ok(cluster.disk(node).rule_hits()? > 0)
+            Ok(cluster.disk(node)?.rule_hits()? > 0)
         })?;
         workload.record_node_event(node, NodeEvent::DiskFailed);
         workload.record_fault_start(30, &format!("ENOSPC on {subdir}"), &[node]);
@@ -198,10 +211,12 @@ pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
                 heal_and_restart(&mut cluster, &workload, node, 30)?;
             }
             Err(error) => {
-                context.log(format!("ENOSPC on {subdir} of the {role}: it goes on"));
-                cluster.disk(node).send("off all")?;
+                context.log(format!(
+                    "ENOSPC on {subdir} of the {role}: the node did not exit"
+                ));
+                cluster.disk(node)?.send("off all")?;
                 workload.record_node_event(node, NodeEvent::Started);
-                workload.record_fault_end(30, "room again", &[node]);
+                workload.record_fault_end(30, "space freed", &[node]);
                 exits.push((subdir, role, None, format!("{error:#}")));
             }
         }
@@ -210,10 +225,10 @@ pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
     let mut outcome = Outcome::from_history(workload.finish_and_check(&cluster)?);
     for (subdir, role, code, last_line) in exits {
         outcome = outcome
-            .figure(&format!("{subdir}_{role}_exit_code"), code)
-            .figure(&format!("{subdir}_{role}_last_line"), last_line.clone())
+            .measurement(&format!("{subdir}_{role}_exit_code"), code)
+            .measurement(&format!("{subdir}_{role}_last_line"), last_line.clone())
             .require(
-                code == Some(74),
+                code == Some(EXIT_DISK_FAILED),
                 format!("ENOSPC on {subdir} of the {role}: {code:?}: {last_line}"),
             );
     }

@@ -5,14 +5,8 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use trellis_checker::history::NodeEvent;
 
-use super::{
-    Outcome, ScenarioContext,
-    cluster::{Cluster, NODES},
-    wait_until, workload,
-};
-
-/// The exit code of a node whose write or sync has failed.
-const EXIT_DISK_FAILED: i32 = 74;
+use super::{context::ScenarioContext, outcome::Outcome, workload::Workload};
+use crate::cluster::{Cluster, EXIT_DISK_FAILED, INITIAL_MEMBERS, poll_until};
 
 /// How long it may take for the rule to trigger, and then for the node to exit.
 pub(super) const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,15 +24,15 @@ pub(super) struct NodeExit {
 pub(super) fn inject_and_wait_for_exit(
     context: &ScenarioContext,
     cluster: &mut Cluster,
-    workload: &workload::Workload,
+    workload: &Workload,
     node: usize,
     fault: u32,
     rule: &str,
 ) -> Result<NodeExit> {
-    let hits_before = cluster.disk(node).rule_hits()?;
-    cluster.disk(node).send(rule)?;
-    let triggered = wait_until("the fault to strike", EXIT_TIMEOUT, || {
-        Ok(cluster.disk(node).rule_hits()? > hits_before)
+    let hits_before = cluster.disk(node)?.rule_hits()?;
+    cluster.disk(node)?.send(rule)?;
+    let triggered = poll_until("the rule to trigger", EXIT_TIMEOUT, || {
+        Ok(cluster.disk(node)?.rule_hits()? > hits_before)
     });
     if let Err(error) = triggered {
         bail!("{error} ({rule})\n{}", cluster.log_tails());
@@ -58,7 +52,7 @@ pub(super) fn inject_and_wait_for_exit(
         error_lines: error_lines.len(),
     };
     context.log(format!(
-        "{rule}: node {node} ended: {status}: {error_lines:#?}"
+        "{rule}: node {node} exited: {status}: {error_lines:#?}"
     ));
     Ok(exit)
 }
@@ -66,15 +60,15 @@ pub(super) fn inject_and_wait_for_exit(
 /// Removes the node's fault rules, restarts it, waits until it is ready, and records the end of the fault.
 pub(super) fn heal_and_restart(
     cluster: &mut Cluster,
-    workload: &workload::Workload,
+    workload: &Workload,
     node: usize,
     fault: u32,
 ) -> Result<()> {
-    cluster.disk(node).send("off all")?;
-    cluster.start_node(node)?;
-    cluster.wait_until_ready(&[node])?;
+    cluster.disk(node)?.send("off all")?;
+    cluster.start(node)?;
+    cluster.wait_until_serving(&[node])?;
     workload.record_node_event(node, NodeEvent::Started);
-    workload.record_fault_end(fault, "started again", &[node]);
+    workload.record_fault_end(fault, "restarted", &[node]);
     Ok(())
 }
 
@@ -85,12 +79,12 @@ impl NodeExit {
         outcome
             .require(
                 code == Some(EXIT_DISK_FAILED),
-                format!("{role}: it ended with {code:?} instead of {EXIT_DISK_FAILED}"),
+                format!("{role}: the node exited with {code:?} instead of {EXIT_DISK_FAILED}"),
             )
             .require(
                 error_lines == 1 && last_line.starts_with("trellis: "),
                 format!(
-                    "{role}: {error_lines} lines instead of one at the end, the last: {last_line}"
+                    "{role}: {error_lines} error lines instead of one at the end; the last line is: {last_line}"
                 ),
             )
     }
@@ -111,17 +105,22 @@ fn fail_on_leader_and_follower(
     rule: &str,
     request_snapshot: bool,
 ) -> Result<Outcome> {
-    let mut cluster = Cluster::start(context.config.clone())?;
-    let args = &context.args;
-    let workload = workload::Workload::start(&cluster, context.name, args.seed, &args.profile, 2)?;
+    let mut cluster = context.launch()?;
+    let workload = Workload::start(
+        &cluster,
+        context.name,
+        context.seed,
+        &context.settings.profile,
+        2,
+    )?;
     let mut exits = Vec::new();
     for on_leader in [true, false] {
         workload.wait_for_replies(&cluster, 200)?;
-        let leader = cluster.leader(&[0, 1, 2])?;
+        let leader = cluster.wait_for_sole_leader()?;
         let node = if on_leader {
             leader
         } else {
-            (leader + 1) % NODES
+            (leader + 1) % INITIAL_MEMBERS
         };
         let admin = cluster.admin_address(node);
         let snapshot_request = request_snapshot.then(|| {
@@ -145,9 +144,9 @@ fn fail_on_leader_and_follower(
     for (on_leader, exit, replies_after) in exits {
         let role = if on_leader { "leader" } else { "follower" };
         outcome = outcome
-            .figure(&format!("{role}_exit_code"), exit.code)
-            .figure(&format!("{role}_last_line"), exit.last_line.clone())
-            .figure(
+            .measurement(&format!("{role}_exit_code"), exit.code)
+            .measurement(&format!("{role}_last_line"), exit.last_line.clone())
+            .measurement(
                 &format!("{role}_50_answers_after_ms"),
                 replies_after.as_millis() as u64,
             );

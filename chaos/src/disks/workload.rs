@@ -1,6 +1,7 @@
 //! Runs the recorded workload of a disk scenario and checks its history.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::PathBuf,
     thread,
@@ -10,13 +11,13 @@ use std::{
 use anyhow::{Context, Result, bail};
 use trellis_checker::{
     Verdict, check,
-    history::{self, FaultStage, Header, NodeEvent, Requirements},
+    history::{self, FaultStage, Header, NodeEvent, Record, Requirements},
 };
-use trellis_testkit::recording::{NodeAddress, Recording};
+use trellis_testkit::recording::Recording;
 
-use super::{
-    cluster::{Cluster, NODES},
-    result::{self, FaultRecord},
+use crate::{
+    cluster::{Cluster, INITIAL_MEMBERS, node_name},
+    result::{AckTimes, FaultRecord},
 };
 
 /// How long [`Workload::wait_for_replies`] waits.
@@ -42,7 +43,7 @@ pub(super) struct CheckedHistory {
 }
 
 impl Workload {
-    /// Starts the clients. The checker will reject the history unless it contains at least `faults_min` faults.
+    /// Starts the clients. The history is inconclusive unless it contains at least `faults_min` faults.
     pub(super) fn start(
         cluster: &Cluster,
         scenario: &str,
@@ -50,13 +51,6 @@ impl Workload {
         profile: &str,
         faults_min: u64,
     ) -> Result<Self> {
-        let nodes = (0..NODES)
-            .map(|node| NodeAddress {
-                name: Cluster::name(node),
-                clients: cluster.client_address(node),
-                admin: Some(cluster.admin_address(node)),
-            })
-            .collect();
         let file_name = format!(
             "trellis-disk-{scenario}-{seed}-{}.jsonl",
             std::process::id()
@@ -65,11 +59,11 @@ impl Workload {
         let requirements = Requirements {
             acknowledged: 200,
             faults: faults_min,
-            finals: NODES as u64,
+            finals: INITIAL_MEMBERS as u64,
         };
         let header = Header::for_processes("disks", seed, profile, requirements);
         Ok(Self {
-            recording: Recording::start(&history_path, header, nodes)?,
+            recording: Recording::start(&history_path, header, cluster.addresses())?,
             history_path,
             started_at: Instant::now(),
             scenario: scenario.to_owned(),
@@ -87,7 +81,7 @@ impl Workload {
     }
 
     fn record_fault(&self, fault: u32, description: &str, nodes: &[usize], stage: FaultStage) {
-        let names: Vec<String> = nodes.iter().map(|node| Cluster::name(*node)).collect();
+        let names: Vec<String> = nodes.iter().map(|node| node_name(*node)).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         self.recording
             .record_nemesis(fault, description, &names, stage, true);
@@ -95,8 +89,7 @@ impl Workload {
 
     /// Records that a node has started or exited, or that its disk has failed.
     pub(super) fn record_node_event(&self, node: usize, event: NodeEvent) {
-        self.recording
-            .record_node_event(&Cluster::name(node), event);
+        self.recording.record_node_event(&node_name(node), event);
     }
 
     /// Waits until the clients have received `count` more replies, and returns the time that took.
@@ -106,7 +99,7 @@ impl Workload {
         while self.recording.reply_count() < target {
             if start.elapsed() > REPLIES_TIMEOUT {
                 bail!(
-                    "{} of {target} answers within {REPLIES_TIMEOUT:?}\n{}",
+                    "{} of {target} replies within {REPLIES_TIMEOUT:?}\n{}",
                     self.recording.reply_count(),
                     cluster.log_tails()
                 );
@@ -124,8 +117,9 @@ impl Workload {
             bail!("{error}\n{}", cluster.log_tails());
         }
         let records = history::read_file(&self.history_path)?;
-        let faults = result::collect_faults(&self.scenario, &records);
-        let verdict = check(records).context("the history can't be read")?;
+        let mut faults = collect_faults(&self.scenario, &records);
+        AckTimes::from_history(&self.history_path)?.set_gaps(&mut faults);
+        let verdict = check(records).context("cannot read the history")?;
         let kept_history = if verdict.passed() {
             fs::remove_file(&self.history_path)?;
             None
@@ -139,4 +133,54 @@ impl Workload {
             kept_history,
         })
     }
+}
+
+/// Extracts the faults from a history. A fault without a recorded end lasts no time.
+fn collect_faults(scenario: &str, records: &[Record]) -> Vec<FaultRecord> {
+    let mut faults: Vec<FaultRecord> = Vec::new();
+    let mut active: BTreeMap<Vec<String>, usize> = BTreeMap::new();
+    for record in records {
+        match record {
+            Record::Nemesis {
+                t,
+                fault,
+                what,
+                nodes,
+                stage: FaultStage::Begin,
+                ..
+            } => {
+                active.insert(sorted(nodes), faults.len());
+                faults.push(FaultRecord {
+                    fault: *fault,
+                    kind: scenario.to_owned(),
+                    paired_with: None,
+                    observation: what.clone(),
+                    nodes: nodes.clone(),
+                    from: *t,
+                    to: *t,
+                    gap_ms: 0,
+                });
+            }
+            Record::Nemesis {
+                t,
+                nodes,
+                stage: FaultStage::End,
+                ..
+            } => {
+                let active_index = active.remove(&sorted(nodes));
+                if let Some(fault) = active_index.and_then(|index| faults.get_mut(index)) {
+                    fault.to = *t;
+                }
+            }
+            _ => {}
+        }
+    }
+    faults
+}
+
+/// Returns the key that pairs a fault's start with its end, whose records may list the nodes in different orders.
+fn sorted(nodes: &[String]) -> Vec<String> {
+    let mut nodes = nodes.to_vec();
+    nodes.sort();
+    nodes
 }

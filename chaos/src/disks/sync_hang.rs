@@ -6,11 +6,9 @@ use anyhow::Result;
 use trellis_checker::history::NodeEvent;
 
 use super::{
-    Outcome, ScenarioContext,
-    cluster::{Cluster, NODES},
-    sync_error::heal_and_restart,
-    wait_until, workload,
+    context::ScenarioContext, outcome::Outcome, sync_error::heal_and_restart, workload::Workload,
 };
+use crate::cluster::{INITIAL_MEMBERS, poll_until};
 
 /// How long each sync hangs.
 const HANG_SECONDS: u64 = 30;
@@ -21,21 +19,28 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_secs(8);
 /// Makes the syncs of the leader's log hang. Another node must take over, and the old leader must become unready and
 /// exit.
 pub(super) fn leader_sync_hangs(context: &ScenarioContext) -> Result<Outcome> {
-    let mut cluster = Cluster::start(context.config.clone())?;
-    let args = &context.args;
-    let workload = workload::Workload::start(&cluster, context.name, args.seed, &args.profile, 1)?;
+    let mut cluster = context.launch()?;
+    let workload = Workload::start(
+        &cluster,
+        context.name,
+        context.seed,
+        &context.settings.profile,
+        1,
+    )?;
     workload.wait_for_replies(&cluster, 200)?;
-    let leader = cluster.leader(&[0, 1, 2])?;
-    let others: Vec<usize> = (0..NODES).filter(|node| *node != leader).collect();
+    let leader = cluster.wait_for_sole_leader()?;
+    let others: Vec<usize> = (0..INITIAL_MEMBERS)
+        .filter(|node| *node != leader)
+        .collect();
     let start = Instant::now();
     cluster
-        .disk(leader)
+        .disk(leader)?
         .send(&format!("on sync hang {HANG_SECONDS} path=log/*"))?;
-    wait_until("a sync to hang", Duration::from_secs(10), || {
-        Ok(cluster.disk(leader).rule_hits()? > 0)
+    poll_until("a sync to hang", Duration::from_secs(10), || {
+        Ok(cluster.disk(leader)?.rule_hits()? > 0)
     })?;
     workload.record_fault_start(28, "fsync hangs", &[leader]);
-    let moved_after = wait_until(
+    let moved_after = poll_until(
         "leadership to move",
         TRANSFER_TIME_MAX + TRANSFER_TIME_MAX,
         || {
@@ -51,14 +56,14 @@ pub(super) fn leader_sync_hangs(context: &ScenarioContext) -> Result<Outcome> {
         },
     )?;
     let served_after = workload.wait_for_replies(&cluster, 100)?;
-    let unready_wait = wait_until(
-        "the node's health to be red",
+    let unready_wait = poll_until(
+        "the node to become unready",
         Duration::from_secs(20),
-        || Ok(!cluster.is_ready(leader)),
+        || Ok(!cluster.is_serving(leader)),
     )?;
     let unready_after = start.elapsed();
     context.log(format!(
-        "leadership moved after {moved_after:?}; 100 answers {served_after:?} later; not ready {unready_wait:?} later ({unready_after:?} after the first hang)"
+        "leadership moved after {moved_after:?}; 100 replies {served_after:?} later; not ready {unready_wait:?} later ({unready_after:?} after the first hang)"
     ));
     // A process with a thread that is blocked in the kernel exits only when the call returns.
     let status = cluster.wait_for_exit(leader, Duration::from_secs(HANG_SECONDS + 20))?;
@@ -71,18 +76,18 @@ pub(super) fn leader_sync_hangs(context: &ScenarioContext) -> Result<Outcome> {
         .unwrap_or_default()
         .to_owned();
     context.log(format!(
-        "node {leader} ended after {exited_after:?}: {status}: {last_line}"
+        "node {leader} exited after {exited_after:?}: {status}: {last_line}"
     ));
     heal_and_restart(&mut cluster, &workload, leader, 28)?;
     workload.wait_for_replies(&cluster, 100)?;
     let checked_history = workload.finish_and_check(&cluster)?;
     Ok(Outcome::from_history(checked_history)
-        .figure("hangs_s", HANG_SECONDS)
-        .figure("leadership_moved_after_ms", moved_after.as_millis() as u64)
-        .figure("not_ready_after_ms", unready_after.as_millis() as u64)
-        .figure("ended_after_ms", exited_after.as_millis() as u64)
-        .figure("ended_with", status.to_string())
-        .figure("last_line", last_line)
+        .measurement("hangs_s", HANG_SECONDS)
+        .measurement("leadership_moved_after_ms", moved_after.as_millis() as u64)
+        .measurement("not_ready_after_ms", unready_after.as_millis() as u64)
+        .measurement("ended_after_ms", exited_after.as_millis() as u64)
+        .measurement("ended_with", status.to_string())
+        .measurement("last_line", last_line)
         .require(
             moved_after <= TRANSFER_TIME_MAX,
             format!("leadership took {moved_after:?} to move"),

@@ -138,6 +138,27 @@ fn a_sync_hangs_until_its_rule_is_removed_without_blocking_reads() {
 }
 
 #[test]
+fn a_creation_hangs_and_does_not_survive_a_power_cut() {
+    let fixture = Fixture::new();
+    fixture.send("on create hang 60");
+    let (path, start) = (fixture.path("file"), Instant::now());
+    let creator = thread::spawn(move || File::create(path));
+    while fixture.mount.rule_hits().expect("counters") == 0 {
+        assert!(start.elapsed() < Duration::from_secs(20), "it never hung");
+        thread::sleep(Duration::from_millis(2));
+    }
+    assert!(!creator.is_finished());
+    fixture.send("cut");
+    fixture.send("off all");
+    let error = creator
+        .join()
+        .expect("a thread")
+        .expect_err("the power was cut");
+    assert_eq!(error.raw_os_error(), Some(5), "EIO");
+    assert!(!fixture.path("file").exists());
+}
+
+#[test]
 fn a_slow_rule_multiplies_the_sync_time() {
     let fixture = Fixture::new();
     let file = fixture.create_synced_file("file", "x");

@@ -1,0 +1,41 @@
+//! Maps the index of a node to its name, its group and its addresses.
+
+use trellis_testkit::network::PEER_PORT;
+
+/// The number of members with which a group is bootstrapped.
+pub(crate) const INITIAL_MEMBERS: usize = 3;
+
+/// One host for each initial member, and one for a node that joins later.
+pub(super) const HOSTS_PER_GROUP: usize = INITIAL_MEMBERS + 1;
+
+/// The last byte of the load balancer's IP address.
+pub(super) const BALANCER_HOST: u8 = 200;
+/// Added to the last byte of a node's address to get the address on which the proxy for its peer port listens.
+pub(super) const PROXY_LISTEN_OFFSET: u8 = 100;
+/// Added to the last byte of a node's address to get the source address from which the proxy connects on that node's
+/// behalf.
+pub(super) const PROXY_SOURCE_OFFSET: u8 = 150;
+
+/// The load balancer's name in the history.
+pub(super) const BALANCER_NAME: &str = "haproxy";
+
+/// Returns the name that the node has in the cluster and in the history.
+pub(crate) fn node_name(node: usize) -> String {
+    format!("node-{node}")
+}
+
+/// Returns the node's peer address as `hostname:port`.
+pub(crate) fn peer_address(node: usize) -> String {
+    format!("node-{node}.trellis.test:{PEER_PORT}")
+}
+
+/// Returns the last byte of the IP address of the node's host.
+pub(crate) fn host(node: usize) -> u8 {
+    u8::try_from(node + 1).unwrap_or(u8::MAX)
+}
+
+/// Returns the nodes with which a group is bootstrapped.
+pub(super) fn initial_members(group: usize) -> Vec<usize> {
+    let first = group * HOSTS_PER_GROUP;
+    (first..first + INITIAL_MEMBERS).collect()
+}
