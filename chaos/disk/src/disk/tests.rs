@@ -207,15 +207,15 @@ fn a_power_cut_undoes_an_unsynced_unlink() {
 fn a_power_cut_loses_unsynced_directories_and_hard_links() {
     let mut fixture = Fixture::new(EntrySyncMode::Journal);
     let file = fixture.create_synced_file("file", "text");
-    let dir = fixture.create_dir("folder");
+    let dir = fixture.create_dir("dir");
     fixture
         .disk
-        .link(file, dir, OsStr::new("twin"))
+        .link(file, dir, OsStr::new("link"))
         .expect("a link");
-    assert_eq!(fixture.read_text("folder/twin").as_deref(), Ok("text"));
+    assert_eq!(fixture.read_text("dir/link").as_deref(), Ok("text"));
     assert_eq!(fixture.disk.stat(file).map(|attr| attr.nlink), Ok(2));
     fixture.power_cut();
-    assert_eq!(fixture.read_text("folder/twin"), Err(Errno::ENOENT));
+    assert_eq!(fixture.read_text("dir/link"), Err(Errno::ENOENT));
     assert_eq!(fixture.disk.stat(file).map(|attr| attr.nlink), Ok(1));
     assert_eq!(fixture.read_text("file").as_deref(), Ok("text"));
 }
