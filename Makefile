@@ -185,7 +185,7 @@ compose-check:
 
 app-check:
 	@$(INSTALL) clients
-	@$(CARGO) test --package trellis-tests --test cluster -- --nocapture --test-threads 1 applications::full::
+	@$(CARGO) test --package trellis-tests --test e2e -- --nocapture --test-threads 1 compat::applications::full::
 
 api-check:
 	@$(INSTALL) build sqs
@@ -247,8 +247,8 @@ bench-micro:
 soak:
 	@$(INSTALL) faults
 	@$(SUITE_SERVER) export TRELLIS_BIN="$$server" TRELLIS_ROUNDS=$(ROUNDS) TRELLIS_MESSAGES=100000; \
-		$(CARGO) test --profile fast --package trellis-tests --test api --test cluster -- --nocapture --test-threads 1 failover:: partition:: leases:: && \
-		$(CARGO) test --profile fast --package trellis-tests --test long -- --nocapture --test-threads 1
+		$(CARGO) test --profile fast --package trellis-tests --test e2e -- --nocapture --test-threads 1 failover:: partition:: leases:: && \
+		$(CARGO) test --profile fast --package trellis-tests --test soak -- --nocapture --test-threads 1
 	@$(CARGO) test --profile fast --package trellis-node --test idle_hour
 
 # STORY is the former name of SCENARIO.

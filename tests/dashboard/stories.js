@@ -1,4 +1,4 @@
-// End-to-end tests of the dashboard, in Chromium against three real nodes. `tests/api/dashboard.rs` starts the nodes and sets
+// End-to-end tests of the dashboard, in Chromium against three real nodes. `tests/e2e/compat/dashboard.rs` starts the nodes and sets
 // API (their HTTP addresses), BEANSTALKD (one beanstalkd address) and PIDS.
 
 const assert = require('node:assert/strict');

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Writes the archive that tests/cluster/folders opens, with the binary of a release that has managed queues. Needs curl, jq and nc.
+# Writes the archive that tests/e2e/upgrade/data_dirs opens, with the binary of a release that has managed queues. Needs curl, jq and nc.
 #
 #   sh tests/folders/write-managed.sh 1a58b01
 #

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Writes the data folder that tests/cluster/upgrade.rs opens, with the program of a release, into an archive beside this script.
+# Writes the data folder that tests/e2e/upgrade/rolling.rs opens, with the program of a release, into an archive beside this script.
 #
 #   sh tests/folders/write.sh 500ebc8
 #

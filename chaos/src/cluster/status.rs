@@ -262,7 +262,7 @@ impl Cluster {
         loop {
             let all_stats: Vec<_> = nodes
                 .iter()
-                .map(|node| trellis_tests::stats(self.client_address(*node)))
+                .map(|node| trellis_testkit::stats(self.client_address(*node)))
                 .collect();
             let is_leader = |stats: &io::Result<BTreeMap<String, String>>| {
                 let stats = stats.as_ref().ok()?;

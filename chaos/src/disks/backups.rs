@@ -12,8 +12,10 @@ use anyhow::{Context, Result, bail, ensure};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::Value;
 use trellis_chaos_disk::Mount;
-use trellis_testkit::process::{LaunchConfig, NodeProcess, clean_command, free_base_port};
-use trellis_tests::Client;
+use trellis_testkit::{
+    Client,
+    process::{LaunchConfig, NodeProcess, clean_command, free_base_port},
+};
 use trellis_types::TubeName;
 
 use super::{context::ScenarioContext, outcome::Outcome};

@@ -12,8 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use rand::{SeedableRng, rngs::StdRng, seq::SliceRandom as _};
 use rustix::process::Signal;
 use serde_json::{Map, Value};
-use trellis_testkit::admin;
-use trellis_tests::Client;
+use trellis_testkit::{Client, admin};
 use trellis_types::JobId;
 use trellis_wire::beanstalk::{Reply, Request};
 

@@ -8,8 +8,7 @@ use std::{
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use trellis_checker::history::NodeEvent;
-use trellis_testkit::admin;
-use trellis_tests::Client;
+use trellis_testkit::{Client, admin};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 

@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use rustix::process::Signal;
 use trellis_checker::history::SECOND;
-use trellis_tests::Client;
+use trellis_testkit::Client;
 use trellis_types::{Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 

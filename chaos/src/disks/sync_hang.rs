@@ -44,8 +44,8 @@ pub(super) fn leader_sync_hangs(context: &ScenarioContext) -> Result<Outcome> {
         "leadership to move",
         TRANSFER_TIME_MAX + TRANSFER_TIME_MAX,
         || {
-            let first_stats = trellis_tests::stats(cluster.client_address(others[0]));
-            let second_stats = trellis_tests::stats(cluster.client_address(others[1]));
+            let first_stats = trellis_testkit::stats(cluster.client_address(others[0]));
+            let second_stats = trellis_testkit::stats(cluster.client_address(others[1]));
             let is_leader =
                 |stats: &std::io::Result<std::collections::BTreeMap<String, String>>| {
                     stats.as_ref().is_ok_and(|stats_map| {

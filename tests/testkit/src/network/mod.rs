@@ -7,8 +7,10 @@
 //! The names of interfaces and namespaces contain the creator's PID, so a later run can remove those that a killed test
 //! left.
 
+mod cluster;
 mod filter;
 
+pub use cluster::NamespaceCluster;
 pub use filter::{Filter, Hook};
 
 use std::{

@@ -4,15 +4,19 @@ mod cluster;
 mod freeze;
 mod kill_on_drop;
 mod node;
+mod nodes;
 mod port;
 mod server;
+mod small_machines;
 
 pub use cluster::{Cluster, trellis_binary};
 use freeze::freeze;
 pub use kill_on_drop::KillOnDrop;
 pub use node::{LaunchConfig, NodeProcess};
+pub use nodes::Nodes;
 pub use port::{free_base_port, free_port};
 pub use server::{Server, ServerCommand};
+pub use small_machines::SmallMachines;
 
 /// Returns a command that inherits no `TRELLIS_*` environment variables. The server reads those as settings, but some
 /// are meant for the tests.

@@ -15,18 +15,19 @@
 //! ann stats-job $b: state=reserved pri=10 time-left=58..60
 //! ```
 //!
-//! [`parse()`] reads the scripts of a file, and [`run_suite`] runs them. `tests/talks/README.md` describes the syntax.
+//! [`parse()`] reads the scripts of a file, and [`run_suite`] runs them. `tests/protocol/README.md` describes the syntax.
 
 mod check;
+mod fixture;
 mod parse;
 mod run;
 mod suite;
 mod template;
 
 pub use check::{Check, ExpectedValue, ListCheck};
+pub use fixture::{Backend, ServerKind};
 pub use parse::{ParseError, parse};
 pub use run::Failure;
-use run::run;
 pub use suite::{Report, run_suite};
 pub use template::{SyntaxError, Template};
 

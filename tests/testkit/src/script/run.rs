@@ -9,8 +9,11 @@ use std::{
     time::Duration,
 };
 
-use super::{AppliesTo, Check, Event, Line, Script, SyntaxError, Template, template::Bindings};
-use crate::fixture::{EARLY_TOLERANCE, Fixture, ReadResult, ServerKind};
+use super::{
+    AppliesTo, Check, Event, Line, Script, SyntaxError, Template,
+    fixture::{EARLY_TOLERANCE, Fixture, ReadResult, ServerKind},
+    template::Bindings,
+};
 
 /// How long to wait for a reply that is expected at once, or for an `eventually` check to pass. It is generous because
 /// the machine may be busy.

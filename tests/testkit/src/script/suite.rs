@@ -10,8 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Failure, Script, run};
-use crate::fixture::Backend;
+use super::{Backend, Failure, Script, run::run};
 
 /// How many scripts of the first phase run concurrently. It can be high because scripts mostly wait.
 const CONCURRENT_SCRIPTS_MAX: usize = 48;

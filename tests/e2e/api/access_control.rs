@@ -1,0 +1,221 @@
+//! Tokens, host names and malformed requests on the API port.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    thread,
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+use trellis_testkit::{
+    process::{Cluster, trellis_binary},
+    user::{User, text, user, user_at},
+    wait_until,
+};
+use tungstenite::{ClientRequestBuilder, WebSocket};
+
+/// Requests that come through a proxy need a token.
+const SETTINGS: [(&str, &str); 3] = [
+    ("TRELLIS_API_AUTH", "remote"),
+    ("TRELLIS_API_HOSTS", "queue.example"),
+    ("TRELLIS_LOG", "info"),
+];
+const PROXIED: (&str, &str) = ("X-Forwarded-For", "192.0.2.7");
+
+fn start_cluster(groups: u16) -> Cluster {
+    let binary = trellis_binary().expect("the binary was built");
+    let cluster = match groups {
+        1 => Cluster::start_with_env(&binary, 1, &SETTINGS),
+        _ => Cluster::start_groups_with_env(&binary, (groups, 1), &SETTINGS),
+    };
+    let cluster = cluster.expect("a cluster");
+    user(&cluster, 0).expect_ok("PUT", "/queues/q", json!({"max_retries": 0}));
+    cluster
+}
+
+/// Returns the path and the `Authorization` header of a new token.
+fn create_token(admin: User<'_>, permission: &str) -> (String, String) {
+    let created = admin.expect_ok(
+        "POST",
+        "/tokens",
+        json!({"name": "worker", "rights": [permission]}),
+    );
+    (
+        format!("/tokens/{}", text(&created["id"])),
+        format!("Bearer {}", text(&created["token"])),
+    )
+}
+
+fn post(client: User<'_>, bearer: &str, path: &str, body: &Value) -> (u16, Value) {
+    let headers = [PROXIED, ("Authorization", bearer), ("Idempotency-Key", "1")];
+    client.request_with_headers("POST", path, &headers, body)
+}
+
+/// Opens a worker's socket and reads its first ping.
+fn worker_socket(cluster: &Cluster, node: u16, bearer: &str) -> WebSocket<TcpStream> {
+    let address = cluster.api_address(node);
+    let request =
+        ClientRequestBuilder::new(format!("ws://{address}/v1/work").parse().expect("a URL"))
+            .with_header(PROXIED.0, PROXIED.1)
+            .with_header("Authorization", bearer);
+    let stream = TcpStream::connect(address).expect("the server is listening");
+    stream
+        .set_read_timeout(Some(Duration::from_secs(20)))
+        .expect("a timeout");
+    let (mut socket, _) = tungstenite::client(request, stream).expect("a WebSocket");
+    assert!(socket.read().expect("a frame").is_ping());
+    socket
+}
+
+/// Sends raw bytes and returns the response, after which the server must close the connection.
+fn exchange(cluster: &Cluster, request: &str) -> String {
+    let mut stream = TcpStream::connect(cluster.api_address(0)).expect("the server is listening");
+    stream
+        .set_read_timeout(Some(Duration::from_secs(20)))
+        .expect("a timeout");
+    stream.write_all(request.as_bytes()).expect("written");
+    let mut response = String::new();
+    stream
+        .read_to_string(&mut response)
+        .expect("a response before the body's timeout");
+    response
+}
+
+#[test]
+fn revoking_a_token_ends_its_waiting_pulls_and_sockets_in_any_group() {
+    let cluster = start_cluster(2);
+    let admin = user(&cluster, 0);
+    for node in [0, 1] {
+        let (path, bearer) = create_token(admin, "consume:q");
+        let client = user(&cluster, node);
+        let mut socket = worker_socket(&cluster, node, &bearer);
+        thread::scope(|scope| {
+            let pull =
+                scope.spawn(|| post(client, &bearer, "/queues/q/pull", &json!({"wait_s": 60})));
+            wait_until("the pull", || {
+                let queue = admin.expect_ok("GET", "/queues/q", Value::Null);
+                (queue["waiting"] == 1).then_some(()).ok_or(queue)
+            });
+            admin.expect_ok("DELETE", &path, Value::Null);
+            assert_eq!(pull.join().expect("a response").0, 401);
+            let frame = socket
+                .read()
+                .expect("the reason")
+                .into_text()
+                .expect("text");
+            assert!(
+                frame.contains("no_token") && !frame.contains("provided"),
+                "{frame}"
+            );
+            assert!(socket.read().expect("a frame").is_close());
+            let others: Vec<_> = (0..20)
+                .map(|_| scope.spawn(|| post(client, &bearer, "/queues/q/settle", &json!({})).0))
+                .collect();
+            assert!(
+                others
+                    .into_iter()
+                    .all(|other| other.join().expect("a status") == 401)
+            );
+            admin.expect_ok("POST", "/queues/q/messages", json!({"body": node}));
+        });
+        let message = &admin.expect_ok("POST", "/queues/q/pull", json!({}))["messages"][0];
+        assert_eq!(
+            (&message["body"], &message["failures"]),
+            (&json!(node), &json!(0))
+        );
+    }
+    let log = cluster.log();
+    assert!(
+        log.contains("token created") && log.contains("token revoked"),
+        "{log}"
+    );
+    assert!(!log.contains("trl_"), "{log}");
+}
+
+#[test]
+fn a_settlement_whose_token_cannot_be_checked_costs_no_attempt() {
+    let cluster = start_cluster(2);
+    let rule = json!({"pattern": "far", "groups": [1]});
+    user_at(cluster.admin_address(0)).expect_ok("POST", "/routing", rule);
+    let (_, bearer) = create_token(user(&cluster, 0), "consume:far");
+    let client = user(&cluster, 1);
+    client.expect_ok("PUT", "/queues/far", json!({"max_retries": 0}));
+    cluster.freeze(0).expect("it runs");
+    let pull = || {
+        let request = json!({"timeout_s": 1, "wait_s": 2});
+        client.expect_ok("POST", "/queues/far/pull", request)["messages"][0].clone()
+    };
+
+    // The start of the outage counts as a cluster fault, which excuses a timeout. Wait until a timeout counts again and
+    // drops the message.
+    client.expect_ok("POST", "/queues/far/messages", json!({"body": 1}));
+    wait_until("timeout that counts", || pull().as_null().ok_or("excused"));
+
+    client.expect_ok("POST", "/queues/far/messages", json!({"body": 2}));
+    let pulled = client.expect_ok("POST", "/queues/far/pull", json!({"timeout_s": 6}));
+    let ack = json!({"ack": [pulled["messages"][0]["lease_id"]]});
+    assert_eq!(post(client, &bearer, "/queues/far/settle", &ack).0, 503);
+    wait_until("second delivery", || {
+        (pull()["body"] == 2).then_some(()).ok_or("none")
+    });
+}
+
+#[test]
+fn each_token_has_its_own_idempotency_keys_at_every_node() {
+    let cluster = start_cluster(2);
+    let tokens = [0, 1].map(|_| create_token(user(&cluster, 0), "produce:q").1);
+    let send = |node, bearer: &str| {
+        let (status, sent) = post(
+            user(&cluster, node),
+            bearer,
+            "/queues/q/messages",
+            &json!({"body": 1}),
+        );
+        assert_eq!(status, 200, "{sent}");
+        text(&sent["messages"][0]["id"])
+    };
+    assert_ne!(send(0, &tokens[0]), send(0, &tokens[1]));
+    assert_eq!(send(1, &tokens[0]), send(0, &tokens[0]));
+}
+
+#[test]
+fn invalid_requests_are_refused_without_waiting_for_the_body() {
+    let cluster = start_cluster(1);
+    let head = |extra_headers: &str| {
+        format!("POST /v1/queues/q/messages HTTP/1.1\r\nHost: localhost\r\n{extra_headers}")
+    };
+    for (request, status) in [
+        (
+            head("Via: proxy\r\nTransfer-Encoding: chunked\r\n\r\n"),
+            "401",
+        ),
+        (head("Content-Length: 2000000\r\n\r\n"), "413"),
+        (head("Transfer-Encoding: chunked\r\n\r\nzz\r\n"), "400"),
+        (
+            head("Content-Encoding: gzip\r\nContent-Length: 2\r\n\r\n{}"),
+            "415",
+        ),
+    ] {
+        let response = exchange(&cluster, &request);
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            "{request}\n{response}"
+        );
+    }
+}
+
+#[test]
+fn only_listed_host_names_are_served_and_the_token_is_checked_first() {
+    let cluster = start_cluster(1);
+    let status = |host: &str, extra_headers: &[(&str, &str)]| {
+        let origin = format!("http://{host}");
+        let headers = [&[("Host", host), ("Origin", &origin)], extra_headers].concat();
+        user(&cluster, 0)
+            .request_raw("PUT", "/queues/q", &headers, "{}")
+            .status
+    };
+    assert_eq!(status("queue.example", &[]), 200);
+    assert_eq!(status("other.example", &[]), 403);
+    assert_eq!(status("other.example", &[PROXIED]), 401);
+}

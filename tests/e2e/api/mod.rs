@@ -1,0 +1,12 @@
+//! Managed queues: the HTTP API, WebSocket workers, webhooks and Adf.
+
+mod access_control;
+mod adf;
+mod groups;
+mod leases;
+mod managed;
+mod overload;
+mod routes;
+mod slow_streams;
+mod webhooks;
+mod websocket;

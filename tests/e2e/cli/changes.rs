@@ -1,0 +1,267 @@
+//! Commands that change or discard data: confirmation prompts, dry runs, and what they report after an interruption.
+
+use std::{fs, path::Path};
+
+use serde_json::{Value, json};
+use trellis_testkit::{
+    receiver::{Reaction, Receiver},
+    wait_until,
+};
+
+use super::{Outcome, Shell, binary, numbers, proxy::Fault};
+
+#[test]
+fn a_retention_that_discards_messages_counts_them_and_asks_on_a_terminal() {
+    check_retention_prompt(&Shell::new());
+}
+
+#[test]
+fn release_1f0abf3_counts_what_a_retention_discards() {
+    check_retention_prompt(&Shell::old_release());
+}
+
+#[test]
+fn shortening_the_history_or_switching_to_drop_asks_for_confirmation() {
+    let shell = Shell::new();
+    shell.ok("queues create q --history 1d --exhausted bury");
+    shell
+        .run("queues send q --lines", numbers(3))
+        .expect_exit(0, "sent: 3");
+    shell.ok("queues purge q --yes");
+    let before = shell.get("q")["settings"].take();
+    let project = "[[queues.consumers]]\nqueue = 'q'\nhistory = '30s'";
+    fs::write(shell.path("q.toml"), project).expect("a file");
+    for (line, warning) in [
+        ("queues set q --history 30s", "up to 3 records"),
+        ("queues set q --history off", "up to 3 records"),
+        ("apply -f q.toml", "up to 3 records"),
+        ("queues set q --exhausted drop", "discarded instead of kept"),
+    ] {
+        on_terminal(&shell, line, "n\n")
+            .expect_exit(1, warning)
+            .expect_exit(1, "[y/N]");
+        assert_eq!(shell.get("q")["settings"], before);
+    }
+    assert_eq!(shell.ok("queues set q --history 1h").err, "");
+}
+
+fn on_terminal(shell: &Shell, line: &str, reply: &str) -> Outcome {
+    let line = format!("{} {line}", binary().display());
+    let mut script = shell.command(Path::new("script"), reply.as_bytes());
+    let child = script.args(["-qec", &line, "/dev/null"]).spawn();
+    Outcome::wait_for(child.expect("script(1)"))
+}
+
+fn check_retention_prompt(shell: &Shell) {
+    shell.ok("queues create q");
+    shell
+        .run("queues send q --lines", numbers(50))
+        .expect_exit(0, "sent: 50");
+    assert_eq!(shell.ok("queues set q --retention 1d").err, "");
+    shell
+        .ok("queues set q --retention 59 --dry-run")
+        .expect_exit(0, "50 messages within a minute");
+    wait_until("old messages", || {
+        let preview = shell
+            .ok("queues set q --retention 1 --dry-run --json")
+            .json();
+        (preview["discards"] == 50).then_some(()).ok_or(preview)
+    });
+    fs::write(
+        shell.path("q.toml"),
+        "[[queues.consumers]]\nqueue = 'q'\nretention_s = 1",
+    )
+    .expect("a file");
+    for line in ["queues set q --retention 1", "apply -f q.toml"] {
+        on_terminal(shell, line, "n\n")
+            .expect_exit(1, "50 messages")
+            .expect_exit(1, "[y/N]");
+        assert_eq!(shell.get("q")["settings"]["retention_s"], 86_400);
+    }
+    on_terminal(shell, "queues set q --retention 59", "y\n")
+        .expect_exit(0, "retention_s 86400 -> 59");
+    shell
+        .ok("apply -f q.toml")
+        .expect_exit(0, "50 messages")
+        .expect_exit(0, "1 changed");
+}
+
+#[test]
+fn release_1f0abf3_is_unchanged_by_refusals_and_dry_runs() {
+    let shell = Shell::old_release();
+    shell.ok("queues set q --dead-letter-queue dead --create-dead-letter-queue");
+    shell.ok("queues send dead 1");
+    shell
+        .ok("queues purge dead msg_1 msg_1 msg_9 --dry-run")
+        .expect_exit(0, "would delete 1 message");
+    shell
+        .run("queues delete dead --yes", "")
+        .expect_exit(1, "in_use");
+    assert_eq!(shell.get("dead")["ready"], 1);
+    let file = "[[queue]]\nname = 'a'\n[[queues.consumers]]\nqueue = 'q'\nmax_retries = 5000";
+    shell.run("apply -f -", file).expect_exit(1, "max_retries");
+    assert_eq!(shell.get("a")["code"], "queue_not_found");
+}
+
+#[test]
+fn a_pattern_that_spans_groups_is_refused_as_a_whole() {
+    let shell = Shell::with_server(&binary(), 2);
+    shell.ok("tubes place q2 --group 1");
+    shell.ok("queues create q1");
+    shell.ok("queues create q2");
+    shell
+        .run(
+            "queues set q* --yes --dead-letter-queue dead --create-dead-letter-queue",
+            "",
+        )
+        .expect_exit(1, "contradiction");
+    assert_eq!(shell.get("dead")["code"], "queue_not_found");
+    assert_eq!(
+        shell.get("q1")["settings"]["dead_letter_queue"],
+        Value::Null
+    );
+}
+
+#[test]
+fn an_interrupted_send_accounts_for_every_line() {
+    let shell = Shell::new();
+    shell.ok("queues create q");
+    let send = |fault| {
+        shell.interrupt(
+            "queues send q --lines",
+            &numbers(50_000),
+            (2, "POST"),
+            fault,
+        )
+    };
+    let stopped = send(Fault::Signal);
+    let sent = shell.get("q")["ready"].as_u64().expect("a count");
+    stopped.expect_exit(
+        75,
+        &format!(
+            "sent {sent} of 50000 messages; nothing was sent from line {} on",
+            sent + 1
+        ),
+    );
+    send(Fault::LostResponse).expect_exit(
+        69,
+        "sent 100 of 50000 messages; lines 101 to 200 may or may not",
+    );
+    shell.ok("queues create small --max-bytes 2");
+    shell
+        .run("queues send small --lines", "1\n\n333\n4\n5\n")
+        .expect_exit(
+            1,
+            "sent 2 of 4 messages; nothing was sent from line 3 on, except line 4: queue_full",
+        );
+}
+
+#[test]
+fn an_interrupted_apply_reports_its_changes_and_secrets_and_can_be_continued() {
+    let (shell, receiver) = (
+        Shell::new(),
+        Receiver::start(|_| Reaction::Respond(200, "")),
+    );
+    let mut file = format!(
+        "[[queues.consumers]]\nqueue = 'a'\nurl = '{}'\n",
+        receiver.url()
+    );
+    file.extend((100..200).map(|number| format!("[[queue]]\nname = 'q{number}'\n")));
+    let apply = |fault| shell.interrupt("apply -f - --json", &file, (1, "PUT /v1/queues/q"), fault);
+    apply(Fault::LostResponse)
+        .expect_exit(69, "after 1 of 101 changes")
+        .expect_exit(69, "q100: the change may or may not")
+        .expect_exit(69, "whsec_");
+    let report = apply(Fault::Signal).expect_exit(75, "interrupted").json();
+    let done = report["queues"].as_array().expect("queues").len();
+    shell
+        .run("apply -f -", &file)
+        .expect_exit(0, &format!("{} changed, {done} unchanged", 101 - done));
+}
+
+#[test]
+fn apply_can_reverse_a_dead_letter_chain_and_remove_a_field_from_a_body() {
+    let shell = Shell::new();
+    let file = |dead_letters_of_a: &str, dead_letters_of_b: &str, body: &str| {
+        format!(
+            "[[queues.consumers]]\nqueue = 'a'\ndead_letter_queue = '{dead_letters_of_a}'\n\
+         [[queues.consumers]]\nqueue = 'b'\ndead_letter_queue = '{dead_letters_of_b}'\n\
+         [[schedules]]\nname = 's'\ncron = '@yearly'\nqueue = 'a'\nbody = {{ {body} }}"
+        )
+    };
+    shell
+        .run("apply -f -", file("", "a", "x = 1, y = 2"))
+        .expect_exit(0, "3 changed");
+    shell
+        .run("apply -f -", file("b", "", "x = 1"))
+        .expect_exit(0, "3 changed");
+}
+
+#[test]
+fn a_webhook_keeps_its_grace_period_and_concurrency_and_a_schedule_shows_its_error() {
+    let (shell, receiver) = (
+        Shell::new(),
+        Receiver::start(|_| Reaction::Respond(200, "")),
+    );
+    let url = receiver.url();
+    shell.ok("queues create q");
+    shell.ok(&format!("webhooks set q --url {url} --outage-grace 5m"));
+    shell
+        .ok(&format!("webhooks set q --url {url}"))
+        .expect_exit(0, "up to 5m");
+    let file = format!("[[queues.consumers]]\nqueue = 'q'\nurl = '{url}'\noutage_grace_s = 0");
+    shell.run("apply -f -", &file).expect_exit(0, "1 changed");
+    shell.run("apply -f -", &file).expect_exit(0, "0 changed");
+    let queue = shell
+        .api()
+        .expect_ok("PUT", "/queues/q", json!({ "max_retries": 8 }));
+    assert_eq!(queue["settings"]["concurrency"], 10);
+    assert_eq!(queue["consumer"]["outage_grace_s"], 0);
+
+    shell.ok("schedules create s --cron @yearly --queue q");
+    shell.ok("queues delete q");
+    shell.ok("schedules list").expect_exit(0, "error: ");
+}
+
+#[test]
+fn deleting_a_large_queue_reports_all_its_messages() {
+    check_large_deletion(&Shell::new());
+}
+
+#[test]
+fn release_1f0abf3_reports_all_messages_of_a_large_deleted_queue() {
+    check_large_deletion(&Shell::old_release());
+}
+
+fn check_large_deletion(shell: &Shell) {
+    shell.ok("queues create q");
+    shell
+        .run("queues send q --lines", numbers(11_000))
+        .expect_exit(0, "sent");
+    shell.ok("queues pull q");
+    shell
+        .ok("queues delete q --yes")
+        .expect_exit(0, "deleted queue q and 11000 messages");
+    assert_eq!(shell.get("q")["code"], "queue_not_found");
+}
+
+#[test]
+fn a_limited_redrive_keeps_the_order_of_a_key_with_mixed_priorities() {
+    let shell = Shell::new();
+    shell.ok("queues create q --per-key-ordered --max-retries 0 --dead-letter-queue dead --create-dead-letter-queue");
+    for number in 1..=3 {
+        let priority = 10 - number;
+        shell.ok(&format!(
+            "queues send q {number} --key k --priority {priority}"
+        ));
+        shell.ok("queues pull q");
+        shell.ok(&format!("queues fail q {number}.1"));
+    }
+    for number in 1..=3 {
+        shell.ok("queues redrive dead --limit 1");
+        let pulled = shell.ok("queues pull q --json").json()["messages"][0].take();
+        assert_eq!(pulled["body"], number);
+        let lease = pulled["lease_id"].as_str().expect("a lease");
+        shell.ok(&format!("queues ack q {lease}"));
+    }
+}

@@ -1,0 +1,340 @@
+//! `trellis import --backup` restores managed queues.
+
+use serde_json::{Value, json};
+use trellis_testkit::{
+    Client,
+    receiver::{Reaction, Receiver},
+    user::text,
+    wait_until,
+};
+use trellis_types::TubeName;
+
+use super::{Shell, binary, numbers, proxy::Fault};
+
+/// Saves a backup of `source` and returns the line that imports it into `target`.
+fn import_line(source: &Shell, target: &Shell) -> String {
+    source.ok("backup save backup --force");
+    format!(
+        "import --backup {} --to {}",
+        source.path("backup").display(),
+        target.cluster.address(0)
+    )
+}
+
+/// Returns a cluster whose queue `ledger` has two dead letters, a key that is blocked by a retry, and a redriven
+/// message that is queued after a newer one.
+fn ledger_fixture() -> Shell {
+    let shell = Shell::new();
+    shell.ok("queues create ledger --per-key-ordered --retry-delay 1h --dead-letter-queue failed --create-dead-letter-queue");
+    for number in 1..=5 {
+        shell.ok(&format!(
+            "queues send ledger {number} --key k --label n={number}"
+        ));
+    }
+    for (lease, end) in [
+        ("1.1", "dead"),
+        ("2.1", "dead"),
+        ("3.1", "dead"),
+        ("4.1", "fail"),
+    ] {
+        shell.ok("queues pull ledger").expect_exit(0, lease);
+        shell.api().expect_ok(
+            "POST",
+            "/queues/ledger/settle",
+            json!({ end: [{ "lease_id": lease, "error": "declined" }] }),
+        );
+    }
+    shell.ok("queues redrive failed msg_1");
+    // This body exceeds the size limit of a beanstalkd put.
+    shell
+        .run(
+            "queues send ledger --raw --key k --priority 7",
+            vec![0xff; 100_000],
+        )
+        .expect_exit(0, "msg_6");
+    shell
+}
+
+/// Returns a queue's settings and its ready, delayed and dead messages, without IDs and times.
+fn contents(shell: &Shell, queue: &str) -> Value {
+    let states = ["ready", "delayed", "dead"].map(|state| {
+        let mut messages = shell.get(&format!("{queue}/messages?state={state}"))["messages"].take();
+        for message in messages.as_array_mut().expect("messages") {
+            for field in ["/id", "/sent_at", "/ready_in_ms", "/died/at"] {
+                message.pointer_mut(field).map(Value::take);
+            }
+        }
+        messages
+    });
+    json!([shell.get(queue)["settings"], states])
+}
+
+#[test]
+fn queues_are_restored_with_settings_history_and_order_in_another_group() {
+    let (source, target) = (ledger_fixture(), Shell::with_server(&binary(), 2));
+    source.ok("queues set failed --closed --max-messages 1");
+    let import = import_line(&source, &target);
+    target.ok("tubes place ledger --group 1");
+    target
+        .run(&import, "")
+        .expect_exit(1, "nothing was imported");
+    assert_eq!(target.get("failed")["code"], "queue_not_found");
+    target.ok("tubes place failed --group 1");
+    source
+        .run(
+            &format!("{import} --api {}", source.cluster.api_address(0)),
+            "",
+        )
+        .expect_exit(1, "does not belong");
+    // In the source's shell, `TRELLIS_API` names the source cluster. The import must still use the target's API.
+    for queue in ["failed", "ledger"] {
+        let report = source.ok(&format!("{import} --tube {queue} --json")).json();
+        assert_eq!(
+            (&report["lost"], &report["created"]),
+            (&json!([]), &json!([queue]))
+        );
+    }
+    for queue in ["failed", "ledger"] {
+        assert_eq!(contents(&target, queue), contents(&source, queue));
+    }
+    assert_eq!(
+        target.ok("queues pull ledger").out,
+        "",
+        "the retry blocks its key"
+    );
+    target
+        .ok("queues redrive failed --yes")
+        .expect_exit(0, "returned: 2 messages\n");
+}
+
+#[test]
+fn an_import_into_a_purged_queue_keeps_its_settings_and_checks_its_capacity() {
+    let shell = ledger_fixture();
+    let before = contents(&shell, "ledger");
+    let import = import_line(&shell, &shell) + " --tube ledger";
+    shell.ok("queues purge ledger --state ready --yes");
+    shell.ok("queues purge ledger --state delayed --yes");
+    shell.ok("queues set ledger --max-messages 3");
+    shell
+        .run(&import, "")
+        .expect_exit(1, "max_messages is 3, and the import needs 4");
+    shell.ok("queues set ledger --max-messages 4");
+    shell.ok(&import).expect_exit(0, "keeps max_messages 4");
+    assert_eq!(contents(&shell, "ledger")[1], before[1]);
+}
+
+#[test]
+fn release_1f0abf3_backup_keeps_ttr_burial_and_a_paused_webhook() {
+    let (source, target) = (Shell::old_release(), Shell::new());
+    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
+    source.ok("queues create q --max-retries 0 --exhausted bury");
+    source.ok("queues send q 1 --key k");
+    source.ok("queues pull q");
+    source.ok("queues fail q 1.1 --error broken");
+    let tube = TubeName::parse(b"q").expect("a name");
+    Client::for_tube(source.cluster.address(0), &tube)
+        .and_then(|mut client| client.put("text", 0))
+        .expect("a put");
+    source.ok("queues create hook");
+    source.ok("queues pause hook --for 1h");
+    let set = source
+        .ok(&format!(
+            "webhooks set hook --json --url {}",
+            receiver.url()
+        ))
+        .json();
+    source.ok("queues send hook 1");
+
+    target
+        .ok(&import_line(&source, &target))
+        .expect_exit(0, "hook is paused");
+    assert_eq!(contents(&target, "q"), contents(&source, "q"));
+    let pulled = target.ok("queues pull q --json").json();
+    assert!(
+        pulled["messages"][0]["lease_ends_in_ms"].as_u64() > Some(3_000_000),
+        "{pulled}"
+    );
+    assert!(target.get("hook")["pause_left_s"].as_u64() > Some(3_600));
+    target.ok("queues resume hook");
+    let delivery = wait_until("delivery", || receiver.deliveries().pop().ok_or(()));
+    let signer = standardwebhooks::Webhook::new(&text(&set["secret"])).expect("a secret");
+    let timestamp = delivery
+        .header("webhook-timestamp")
+        .parse()
+        .expect("a time");
+    assert_eq!(
+        signer
+            .sign(delivery.header("webhook-id"), timestamp, b"1")
+            .expect("a signature"),
+        delivery.header("webhook-signature")
+    );
+}
+
+#[test]
+fn an_imported_webhook_keeps_its_headers_and_id_prefix() {
+    let (source, target) = (Shell::new(), Shell::new());
+    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
+    source.ok("queues create hook");
+    source.ok(&format!(
+        "webhooks set hook --url {} --header X-Tenant:a --id-prefix eu-",
+        receiver.url()
+    ));
+    target.ok(&import_line(&source, &target));
+    target.ok("queues resume hook");
+    target.ok("queues send hook 1");
+    let delivery = wait_until("delivery", || receiver.deliveries().pop().ok_or(()));
+    assert_eq!(delivery.header("x-tenant"), "a");
+    assert!(delivery.header("webhook-id").starts_with("eu-msg_"));
+}
+
+#[test]
+fn release_1f0abf3_and_other_targets_that_cannot_hold_a_queue_say_what_is_lost() {
+    let (source, old) = (ledger_fixture(), Shell::old_release());
+    let import = import_line(&source, &old);
+    for line in [
+        &format!("{import} --dry-run"),
+        &import,
+        &format!("{import} --jobs-only"),
+        "import --backup backup --out copy",
+        "export backup --binlog log",
+    ] {
+        source
+            .ok(&format!("{line} --tube failed"))
+            .expect_exit(0, "queue settings")
+            .expect_exit(0, "dead-letter origins of 2 messages")
+            .expect_exit(0, "labels of 2");
+    }
+    assert_eq!(old.get("failed")["ready"], 4);
+}
+
+#[test]
+fn an_interrupted_import_says_what_it_did_and_continues_without_duplicates() {
+    let (source, target) = (Shell::new(), Shell::new());
+    source.ok("queues create q --max-messages 9000");
+    source
+        .run("queues send q --lines", numbers(5_000))
+        .expect_exit(0, "sent");
+    let import = import_line(&source, &target) + " --progress progress --json";
+    let run = |fault| target.interrupt(&import, "", (3, "POST /v1/queues/q/import"), fault);
+    let report = run(Fault::Signal).expect_exit(75, "interrupted").json();
+    assert_eq!(report["moved"], target.get("q")["ready"]);
+    assert_eq!(report["unfinished"], json!(["q"]));
+    assert_eq!(
+        run(Fault::LostResponse).expect_exit(0, "").json()["doubled"],
+        json!([])
+    );
+    assert_eq!(target.get("q")["ready"], 5_000);
+    assert_eq!(contents(&target, "q"), contents(&source, "q"));
+}
+
+#[test]
+fn the_import_route_checks_permissions_and_every_message_first() {
+    let shell = Shell::new();
+    shell.ok("queues create q");
+    let import = |permission: &str, mut message: Value| {
+        let created = shell.api().expect_ok(
+            "POST",
+            "/tokens",
+            json!({ "name": "test", "rights": [permission] }),
+        );
+        let bearer = format!("Bearer {}", text(&created["token"]));
+        message["body_base64"] = text(&message["body_base64"]).into();
+        let request = json!({ "messages": [{ "body_base64": "" }, message] });
+        text(
+            &shell
+                .api()
+                .request_with_headers(
+                    "POST",
+                    "/queues/q/import",
+                    &[("Authorization", &bearer), ("Via", "proxy")],
+                    &request,
+                )
+                .1["code"],
+        )
+    };
+    assert_eq!(import("produce:q", json!({})), "not_allowed");
+    for (message, code) in [
+        (
+            json!({ "died": { "queue": "other", "reason": "attempts" } }),
+            "not_allowed",
+        ),
+        (json!({ "body_base64": "?" }), "malformed"),
+        (
+            json!({ "body_base64": "A".repeat(800_000) }),
+            "batch_too_large",
+        ),
+        (json!({ "key": "" }), "malformed"),
+        (json!({ "attempt": u32::MAX }), "malformed"),
+        (json!({ "buried": true, "delay_ms": 1 }), "contradiction"),
+    ] {
+        assert_eq!(import("admin:q", message), code);
+    }
+    assert_eq!(shell.get("q")["ready"], 0);
+    assert_eq!(import("admin:q", json!({})), "");
+    shell.ok("queues set q --closed");
+    assert_eq!(import("admin:q", json!({})), "queue_closed");
+}
+
+#[test]
+fn limited_tokens_can_plan_and_never_import_into_another_cluster() {
+    let drill = Shell::new();
+    let token = |name: &str, permission: &str| {
+        drill
+            .ok(&format!(
+                "token create {name} --rights {permission} --file access.toml"
+            ))
+            .out
+    };
+    let (reader, owner) = (token("reader", "read"), token("owner", "admin:q"));
+    let access = drill.path("access.toml").display().to_string();
+    let settings = [
+        ("TRELLIS_API_AUTH", "all"),
+        ("TRELLIS_ADMIN_ACCESS", &access),
+    ];
+    let production =
+        super::Cluster::start_with_env(&super::binary(), 1, &settings).expect("a cluster");
+    let run = |token: &str, line: &str| {
+        let mut command = drill.command(&super::binary(), b"");
+        command
+            .env("TRELLIS_API", production.api_address(0).to_string())
+            .env("TRELLIS_TOKEN", token.trim())
+            .args(line.split(' '));
+        super::Outcome::wait_for(command.spawn().expect("it starts"))
+    };
+    run(&reader, "queues set q --max-retries 9 --dry-run").expect_exit(0, "not validated");
+    for line in ["queues create q", "queues send q 1", "backup save saved"] {
+        drill.ok(line);
+    }
+    let import = format!(
+        "import --backup saved --tube q --tube absent --to {}",
+        drill.cluster.address(0)
+    );
+    drill
+        .run(&import.replace("--tube q ", ""), "")
+        .expect_exit(1, "absent");
+    run(&owner, &import).expect_exit(0, "absent");
+    assert_eq!(drill.get("q")["ready"], 2);
+}
+
+#[test]
+fn delayed_messages_of_a_key_become_due_in_order() {
+    let (source, target) = (Shell::new(), Shell::new());
+    source.ok("queues create q --per-key-ordered");
+    source
+        .run("queues send q --lines --key k --delay 1h", numbers(2_500))
+        .expect_exit(0, "sent");
+    target.ok(&import_line(&source, &target));
+    // This list is sorted by due time.
+    let (mut bodies, mut cursor) = (Vec::new(), Some(String::new()));
+    while let Some(after) = cursor {
+        let page = target.get(&format!("q/messages?state=delayed&limit=100{after}"));
+        let messages = page["messages"].as_array().expect("messages");
+        bodies.extend(
+            messages
+                .iter()
+                .map(|message| message["body"].as_u64().expect("a number")),
+        );
+        cursor = page["next"].as_str().map(|next| format!("&cursor={next}"));
+    }
+    assert_eq!(bodies, (1..=2_500).collect::<Vec<_>>());
+}

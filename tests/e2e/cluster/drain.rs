@@ -1,0 +1,61 @@
+//! `trellis drain --wait` waits for an absent voter only if that keeps the cluster available.
+
+use std::process::Stdio;
+
+use trellis_testkit::{
+    process::{KillOnDrop, Nodes, clean_command, trellis_binary},
+    wait_until,
+};
+
+/// Starts a drain whose timeout is far longer than the test waits.
+fn start_drain(nodes: &Nodes, node: usize) -> KillOnDrop {
+    let child = clean_command(&trellis_binary().expect("the binary was built"))
+        .args(["drain", "--wait", "600", "--addr"])
+        .arg(nodes.admin_address(node).to_string())
+        .stdout(Stdio::null())
+        .spawn();
+    KillOnDrop(child.expect("it runs"))
+}
+
+fn wait_for_step(nodes: &Nodes, node: usize, end: &str) {
+    wait_until(end, || match nodes.status(node)["drain"].as_str() {
+        Some(step) if step.ends_with(end) => Ok(()),
+        step => Err(step.map(str::to_owned)),
+    });
+}
+
+/// Returns a cluster in which node 2 is down, and node 0's drain is waiting for it.
+fn waiting_cluster() -> (Nodes, KillOnDrop) {
+    let mut nodes = Nodes::start(3);
+    nodes.kill(2);
+    let drain = start_drain(&nodes, 0);
+    wait_for_step(&nodes, 0, "waiting for trellis-2");
+    nodes.put_and_reserve(1, 1, "served while node 0 waits");
+    wait_for_step(&nodes, 0, "waiting for trellis-2");
+    (nodes, drain)
+}
+
+#[test]
+fn the_wait_ends_when_all_remaining_nodes_are_draining() {
+    let (nodes, _first) = waiting_cluster();
+    let _second = start_drain(&nodes, 1);
+    wait_for_step(&nodes, 0, "drained");
+    wait_for_step(&nodes, 1, "drained");
+}
+
+#[test]
+fn a_node_outside_a_majority_does_not_wait() {
+    let (mut nodes, _first) = waiting_cluster();
+    nodes.kill(1);
+    wait_for_step(&nodes, 0, "drained");
+
+    // After a restart, the node stays in the `hello` stage because no peer responds.
+    nodes.kill(0);
+    nodes.start_node(0);
+    wait_until("node that waits for its peers", || match nodes.status(0) {
+        status if status["stage"] == "hello" => Ok(()),
+        status => Err(status),
+    });
+    let _second = start_drain(&nodes, 0);
+    wait_for_step(&nodes, 0, "drained");
+}

@@ -1,0 +1,265 @@
+//! Sharding: several Raft groups divide the tubes between them and appear to clients as one server.
+
+use std::{
+    io, thread,
+    time::{Duration, Instant},
+};
+
+use trellis_testkit::{
+    Client, Roles,
+    admin::{HttpResponse, http_request},
+    process::{Cluster, trellis_binary},
+    wait_until,
+};
+use trellis_types::TubeName;
+use trellis_wire::beanstalk::{Reply, Request};
+
+/// The timeout of an admin request, which may have to wait for a routing change.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+fn tube(name: &str) -> TubeName {
+    TubeName::parse(name.as_bytes()).expect("a name")
+}
+
+/// Assigns the tubes that match `pattern` to `groups`, a comma-separated list. An empty list removes the rule.
+fn place(cluster: &Cluster, node: u16, pattern: &str, groups: &str) -> HttpResponse {
+    try_place(cluster, node, pattern, groups).expect("a response")
+}
+
+fn try_place(
+    cluster: &Cluster,
+    node: u16,
+    pattern: &str,
+    groups: &str,
+) -> io::Result<HttpResponse> {
+    let body = format!(r#"{{"pattern":"{pattern}","groups":[{groups}]}}"#);
+    http_request(
+        cluster.admin_address(node),
+        "POST",
+        "/v1/routing",
+        &body,
+        REQUEST_TIMEOUT,
+    )
+}
+
+/// Connects to `node` and watches only `tubes`.
+fn watching_client(cluster: &Cluster, node: u16, tubes: &[&str]) -> Client {
+    let mut client = Client::connect(cluster.address(node)).expect("a connection");
+    for (count, name) in tubes.iter().enumerate() {
+        let watching = Reply::Watching(count + 2);
+        client
+            .expect_reply(&Request::Watch(tube(name)), &watching)
+            .expect("watched");
+    }
+    let ignore = Request::Ignore(TubeName::default_tube());
+    client
+        .expect_reply(&ignore, &Reply::Watching(tubes.len()))
+        .expect("ignored");
+    client
+}
+
+/// Nodes 0 to 2 form group 0, and nodes 3 to 5 form group 1.
+#[test]
+fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
+    let binary = trellis_binary().expect("a binary to test");
+    let cluster = Cluster::start_groups(&binary, 2, 3).expect("the groups get ready");
+    // Any node accepts a placement, even one outside group 0.
+    let placed = place(&cluster, 4, "tenant-a*", "1");
+    assert_eq!(placed.status, 200, "{}", placed.body);
+
+    let mut workers: Vec<_> = (0..6)
+        .map(|node| watching_client(&cluster, node, &["tenant-a.mail", "tenant-b.mail"]))
+        .collect();
+    for node in 0..6 {
+        for name in ["tenant-a.mail", "tenant-b.mail"] {
+            let mut producer =
+                Client::for_tube(cluster.address(node), &tube(name)).expect("a client");
+            let put = producer.put(&format!("{name} {node}"), 0).expect("a put");
+            assert_eq!(put.group().0, u16::from(name == "tenant-a.mail"));
+        }
+    }
+    let mut bodies = Vec::new();
+    for worker in workers.iter_mut().chain(&mut watching_clients(&cluster)) {
+        let (job, body) = worker.reserve(5).expect("an answer").expect("a job");
+        worker
+            .expect_reply(&Request::Delete(job), &Reply::Deleted)
+            .expect("deleted");
+        bodies.push(body);
+    }
+    bodies.sort();
+    bodies.dedup();
+    assert_eq!(bodies.len(), 12, "each job once: {bodies:?}");
+
+    // A tube that has jobs cannot be reassigned.
+    let mut producer =
+        Client::for_tube(cluster.address(0), &tube("tenant-b.mail")).expect("a client");
+    producer.put("stays", 0).expect("a put");
+    let refused = place(&cluster, 1, "tenant-b*", "1");
+    assert_eq!(refused.status, 409, "{}", refused.body);
+    assert!(refused.body.contains("has 1 job in"), "{}", refused.body);
+    let (job, _) = workers[5]
+        .reserve(5)
+        .expect("a response")
+        .expect("the job is there");
+    workers[5]
+        .expect_reply(&Request::Delete(job), &Reply::Deleted)
+        .expect("deleted");
+
+    // A rule can be removed, unless it does not exist or its tubes have jobs.
+    for (pattern, groups, status) in [
+        ("tenant-b*", "1", 200),
+        ("tenant-b*", "", 200),
+        ("tenant-b*", "", 409),
+    ] {
+        let response = place(&cluster, 2, pattern, groups);
+        assert_eq!(
+            response.status, status,
+            "{pattern} to [{groups}]: {}",
+            response.body
+        );
+    }
+    let mut tenant_a_producer =
+        Client::for_tube(cluster.address(0), &tube("tenant-a.stay")).expect("a client");
+    let job = tenant_a_producer.put("stays", 0).expect("a put");
+    let refused = place(&cluster, 1, "tenant-a*", "");
+    assert_eq!(refused.status, 409, "{}", refused.body);
+    assert!(refused.body.contains("has 1 job in"), "{}", refused.body);
+    for job in [job, tenant_a_producer.put("stays", 0).expect("a put")] {
+        assert_eq!(job.group().0, 1, "the tube stays in group 1");
+        let delete = Request::Delete(job);
+        tenant_a_producer
+            .expect_reply(&delete, &Reply::Deleted)
+            .expect("deleted");
+    }
+
+    let mut two_group_worker = watching_client(&cluster, 1, &["tenant-a.mail", "tenant-b.mail"]);
+
+    // Group 1 loses its majority. Clients can still put and reserve jobs in group 0.
+    cluster.kill(3).expect("killed");
+    cluster.kill(4).expect("killed");
+    let mut longest = Duration::ZERO;
+    for number in 0..200 {
+        let started_at = Instant::now();
+        let put = producer.put(&number.to_string(), 0).expect("no error");
+        longest = longest.max(started_at.elapsed());
+        if number % 20 == 0 {
+            let (job, _) = two_group_worker
+                .reserve(5)
+                .expect("no error")
+                .expect("a job");
+            two_group_worker
+                .expect_reply(&Request::Delete(job), &Reply::Deleted)
+                .expect("deleted");
+        } else {
+            let delete = Request::Delete(put);
+            producer
+                .expect_reply(&delete, &Reply::Deleted)
+                .expect("deleted");
+        }
+        thread::sleep(Duration::from_millis(10));
+    }
+    println!("with the other group out of reach the longest put took {longest:?}");
+    assert!(longest < Duration::from_secs(1), "{longest:?}");
+    // A reserve that finds nothing in group 0 must not reply `TIMED_OUT`, because group 1 may have a job (design 17.5).
+    let poll = Request::ReserveWithTimeout(trellis_types::Seconds(0));
+    assert_eq!(
+        two_group_worker.request(&poll).expect("a response"),
+        Reply::InternalError
+    );
+    let statistics = producer.statistics(&Request::Stats).expect("statistics");
+    assert_eq!(statistics["trellis-silent-groups"], "1");
+    // A worker that connects during the outage still gets the jobs of group 0.
+    producer.put("late", 0).expect("a put");
+    let mut late_worker = watching_client(&cluster, 0, &["tenant-a.mail", "tenant-b.mail"]);
+    late_worker.reserve(5).expect("no error").expect("a job");
+    let mut other = Client::for_tube(cluster.address(0), &tube("tenant-a.mail")).expect("a client");
+    assert!(other.put("lost", 0).is_err(), "group 1 has no majority");
+}
+
+fn watching_clients(cluster: &Cluster) -> Vec<Client> {
+    let names = ["tenant-a.mail", "tenant-b.mail"];
+    (0..6)
+        .map(|node| watching_client(cluster, node, &names))
+        .collect()
+}
+
+/// An unfinished placement blocks puts to its tubes, so the next leader must complete it or roll it back.
+#[test]
+fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
+    let binary = trellis_binary().expect("a binary to test");
+    let cluster = Cluster::start_groups(&binary, 2, 3).expect("the groups get ready");
+    let group_0: Vec<_> = (0..3).map(|node| (node, cluster.address(node))).collect();
+    let roles = Roles::discover_among(&group_0);
+    // Freeze group 1, so that the placement is still in progress when the leader is killed.
+    (3..6).for_each(|node| cluster.freeze(node).expect("frozen"));
+    thread::scope(|scope| {
+        let placement = scope.spawn(|| try_place(&cluster, roles.leader, "late*", "1"));
+        let follower = roles.followers[0];
+        wait_until("a placing that has begun", || {
+            match rules(&cluster, follower) {
+                (_, rules) if rules.contains(r#""placing":true"#) => Ok(()),
+                early => Err(early),
+            }
+        });
+        cluster.kill(roles.leader).expect("killed");
+        let response = placement.join().expect("no panic");
+        assert!(response.is_err(), "the leader died before responding");
+    });
+    (3..6).for_each(|node| cluster.thaw(node).expect("thawed"));
+    let follower = roles.followers[0];
+    wait_until("an end of the placing", || {
+        let (version, rules) = rules(&cluster, follower);
+        thread::sleep(Duration::from_millis(2_500));
+        match rules.contains(r#""placing":true"#) || self::rules(&cluster, follower).0 != version {
+            true => Err((version, rules)),
+            false => Ok(()),
+        }
+    });
+    let placed = place(&cluster, follower, "late*", "1");
+    assert_eq!(placed.status, 200, "{}", placed.body);
+    let mut producer =
+        Client::for_tube(cluster.address(follower), &tube("late")).expect("a client");
+    assert_eq!(producer.put("a", 0).expect("a put").group().0, 1);
+}
+
+/// Returns the version of the routing table, and its rules as JSON.
+fn rules(cluster: &Cluster, node: u16) -> (u64, String) {
+    let response = http_request(
+        cluster.admin_address(node),
+        "GET",
+        "/v1/groups",
+        "",
+        REQUEST_TIMEOUT,
+    )
+    .expect("a response");
+    let groups: serde_json::Value = serde_json::from_str(&response.body).expect("JSON");
+    (
+        groups["version"].as_u64().expect("a version"),
+        groups["rules"].to_string(),
+    )
+}
+
+#[test]
+fn a_worker_finishes_a_job_of_another_group_after_its_node_has_died() {
+    let binary = trellis_binary().expect("the binary was built");
+    let cluster = Cluster::start_groups(&binary, 2, 3).expect("the groups get ready");
+    assert_eq!(place(&cluster, 0, "away", "1").status, 200);
+    let mut worker = Client::for_tube(cluster.address(0), &tube("away")).expect("a client");
+    let job = worker.put("work", 0).expect("a put");
+    assert_eq!(job.group().0, 1);
+    assert_eq!(
+        worker
+            .reserve(10)
+            .expect("a reply")
+            .map(|reserved| reserved.0),
+        Some(job)
+    );
+    let mut retry = Client::for_tube(cluster.address(1), &tube("away")).expect("a client");
+    retry
+        .expect_reply(&Request::Touch(job), &Reply::NotFound)
+        .expect("a live worker's job cannot be taken over");
+    cluster.kill(0).expect("a running node");
+    retry
+        .expect_reply(&Request::Touch(job), &Reply::Touched)
+        .expect("a takeover");
+}

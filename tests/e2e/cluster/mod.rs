@@ -1,0 +1,17 @@
+//! The cluster: the beanstalkd protocol, failover, membership, backups, imports and exports.
+
+mod addresses;
+mod api_errors;
+mod backup;
+mod basics;
+mod checked;
+mod containers;
+mod drain;
+mod duplicates;
+mod failover;
+mod groups;
+mod protocol;
+mod proxy;
+mod takeover;
+mod tls;
+mod transfer;

@@ -1,0 +1,18 @@
+//! The SQS protocol with boto3 and Celery. The Python suite in `tests/sqs` starts its own clusters.
+
+use std::process::{Command, Stdio};
+
+use trellis_testkit::{process::trellis_binary, repository_path};
+
+#[test]
+fn the_python_suite_passes() {
+    // The suite's output is not captured here, so that it is shown even if the test runner kills a hung suite.
+    let status = Command::new("sh")
+        .arg(repository_path("tests/sqs/run.sh"))
+        .arg(trellis_binary().expect("the binary was built"))
+        .arg("--verbose")
+        .stdin(Stdio::null())
+        .status()
+        .expect("sh runs");
+    assert!(status.success(), "tests/sqs/run.sh failed: {status}");
+}

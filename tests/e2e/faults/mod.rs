@@ -1,0 +1,4 @@
+//! Faults that require root: network partitions, small disks and little memory.
+
+mod partition;
+mod resource_limits;

@@ -1,0 +1,25 @@
+//! Repeats measurements, and reports and checks their results.
+
+use std::{env, time::Duration};
+
+/// Returns how many rounds a repeated test runs: `TRELLIS_ROUNDS` if it is set to a number, otherwise `default`.
+pub fn rounds(default: usize) -> usize {
+    let configured = env::var("TRELLIS_ROUNDS").ok();
+    configured
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(default)
+}
+
+/// Sorts `times`, then prints and returns their median and maximum.
+pub fn print_summary(label: &str, times: &mut [Duration]) -> (Duration, Duration) {
+    times.sort();
+    let median = times.get(times.len() / 2).copied().unwrap_or_default();
+    let longest = times.last().copied().unwrap_or_default();
+    println!(
+        "{label}: median {} ms, longest {} ms of {}",
+        median.as_millis(),
+        longest.as_millis(),
+        times.len()
+    );
+    (median, longest)
+}
