@@ -22,7 +22,7 @@ use trellis_checker::{
 };
 use trellis_types::{GroupId, JobId, limits};
 
-use super::managed::{Endpoint, Responder};
+use super::webhook::{Endpoint, Responder};
 
 /// A larger jump between observed job IDs means that IDs were skipped. No run assigns this many without a client of the
 /// plain tubes seeing one.

@@ -16,65 +16,35 @@ mod environment;
 mod final_state;
 pub mod managed;
 mod no_reply;
+mod real_environment;
 mod tubes;
+mod webhook;
 
 pub use client::{keep_tubes_alive, run_client};
 pub use drain::drain;
 pub use environment::{ConnectFuture, Environment, RunContext};
 pub use final_state::final_state;
+pub use real_environment::{ApiConfig, NodeAddress};
 
 use no_reply::NoReplyError;
+use real_environment::RealEnvironment;
 use tubes::TubeSelection;
 
 use std::{
     fs::File,
     io,
-    net::{Ipv4Addr, SocketAddr},
+    net::Ipv4Addr,
     path::Path,
     sync::{Arc, atomic::Ordering},
     thread::{self, JoinHandle},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
-use tokio::{net::TcpStream, runtime::Runtime, task::JoinSet};
+use tokio::{runtime::Runtime, task::JoinSet};
 use trellis_checker::{
-    history::{FaultStage, Header, Nanos, NodeEvent, Record, SECOND},
+    history::{FaultStage, Header, Nanos, NodeEvent, Record},
     workload::{Profile, Workload},
 };
-
-/// The name and ports of a node.
-#[derive(Clone, Debug)]
-pub struct NodeAddress {
-    /// The node's name in the history.
-    pub name: String,
-    /// The beanstalkd address.
-    pub clients: SocketAddr,
-    /// The admin port, if the node has one.
-    pub admin: Option<SocketAddr>,
-}
-
-/// What the managed workload needs to know about a cluster.
-#[derive(Clone, Debug)]
-pub struct ApiConfig {
-    /// The HTTP API of each node, in the same order as the [`NodeAddress`] list.
-    pub addresses: Vec<SocketAddr>,
-    /// The local address at which nodes reach webhook receivers.
-    pub receiver: Ipv4Addr,
-    /// The cluster's feature level.
-    pub level: u32,
-}
-
-impl ApiConfig {
-    /// Returns the environment variables that make a node serve its API at `address` without authentication, and allow
-    /// webhooks to `receiver`.
-    pub fn variables(address: SocketAddr, receiver: Ipv4Addr) -> [(String, String); 3] {
-        [
-            ("TRELLIS_API_LISTEN".to_owned(), address.to_string()),
-            ("TRELLIS_API_AUTH".to_owned(), "none".to_owned()),
-            ("TRELLIS_PUSH_ALLOW".to_owned(), format!("{receiver}/32")),
-        ]
-    }
-}
 
 /// A workload that runs against real nodes while its history is written to a file.
 pub struct Recording {
@@ -84,46 +54,6 @@ pub struct Recording {
     managed: Arc<managed::Load>,
     scenarios: tokio::task::JoinHandle<()>,
     samplers: Vec<JoinHandle<()>>,
-}
-
-/// The [`Environment`] of a [`Recording`]: TCP sockets and the system clocks.
-struct RealEnvironment {
-    nodes: Vec<NodeAddress>,
-    apis: ApiConfig,
-    start: Instant,
-}
-
-fn connect(address: SocketAddr) -> ConnectFuture<TcpStream> {
-    Box::pin(async move {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        Ok(stream)
-    })
-}
-
-impl Environment for RealEnvironment {
-    type Stream = TcpStream;
-
-    fn connect(&self, node: usize) -> ConnectFuture<TcpStream> {
-        connect(self.nodes[node].clients)
-    }
-
-    fn connect_api(&self, node: usize) -> ConnectFuture<TcpStream> {
-        connect(self.apis.addresses[node])
-    }
-
-    fn endpoint(&self, handler: managed::Responder) -> io::Result<managed::Endpoint> {
-        managed::listen(self.apis.receiver, handler)
-    }
-
-    fn wall_clock(&self) -> SystemTime {
-        SystemTime::now()
-    }
-
-    fn now(&self) -> Nanos {
-        let nanos = u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(Nanos::MAX);
-        SECOND.saturating_add(nanos)
-    }
 }
 
 impl Recording {

@@ -22,7 +22,6 @@ use trellis_checker::{
 
 use super::{
     Environment, RunContext,
-    history::Observation,
     http::{Request, Response},
 };
 
@@ -44,6 +43,16 @@ pub(super) struct ScenarioContext<P> {
     /// A counter that selects nodes in round-robin order.
     node_cursor: AtomicUsize,
     deliveries: Mutex<Vec<Observation>>,
+}
+
+/// A delivery as its consumer saw it.
+#[derive(Clone)]
+pub(super) struct Observation {
+    /// The message's index in the scenario, or `None` if the body matches no planned message.
+    pub(super) message: Option<usize>,
+    pub(super) delivery: Delivery,
+    pub(super) action: Option<Action>,
+    pub(super) is_confirmed: bool,
 }
 
 /// How the scenario wants a consumer to handle one delivery.

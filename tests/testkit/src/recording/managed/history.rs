@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 use trellis_checker::{
-    history::managed::{Delivery, Event},
+    history::managed::Event,
     workload::scenario::{Action, Consumer, Route},
 };
 
 use super::{
     Environment,
-    context::ScenarioContext,
+    context::{Observation, ScenarioContext},
     http::{Request, messages, number},
 };
 
@@ -20,16 +20,6 @@ pub(super) const WORKER_NAME: &str = "lease-worker";
 
 /// The number of earlier attempts that the producer declares for an imported message.
 pub(super) const IMPORTED_ATTEMPTS: u32 = 2;
-
-/// A delivery as its consumer saw it.
-#[derive(Clone)]
-pub(super) struct Observation {
-    /// The message's index in the scenario, or `None` if the body matches no planned message.
-    pub(super) message: Option<usize>,
-    pub(super) delivery: Delivery,
-    pub(super) action: Option<Action>,
-    pub(super) is_confirmed: bool,
-}
 
 /// The result of comparing the message history with the observed deliveries.
 #[derive(Default)]

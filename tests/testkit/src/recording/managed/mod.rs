@@ -34,8 +34,8 @@ use trellis_checker::{
 use super::{Environment, RunContext};
 use context::ScenarioContext;
 
+pub use super::webhook::{Endpoint, Responder, Webhook, WebhookResponse};
 pub(super) use receiver::listen;
-pub use receiver::{Endpoint, Responder, Webhook, WebhookResponse};
 
 /// How long the running scenarios may take to complete after the last fault.
 pub const COMPLETION_TIMEOUT: Duration = Duration::from_secs(180);
