@@ -20,7 +20,7 @@ use trellis_testkit::{
     Client, Load, Roles,
     admin::{get, status},
     process::{Cluster, trellis_binary},
-    rounds,
+    rounds, wait_until_within,
 };
 use trellis_types::{JobId, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
@@ -55,21 +55,6 @@ const FILE_KINDS: [FileKind; 9] = [
 /// Long enough for a bootstrap, a node lease and catching up on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Polls until `poll` succeeds, and panics with its last error after [`TIMEOUT`].
-fn wait_until<T>(description: &str, mut poll: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match poll() {
-            Ok(value) => return value,
-            Err(last_error) => assert!(
-                Instant::now() < deadline,
-                "no {description}; last error: {last_error}"
-            ),
-        }
-        thread::sleep(Duration::from_millis(50));
-    }
-}
-
 /// A three-node cluster with long-lived jobs and a snapshot, so that each node has log, state and snapshot files to
 /// corrupt.
 struct FilledCluster {
@@ -82,7 +67,11 @@ struct FilledCluster {
 impl FilledCluster {
     fn new() -> Self {
         let binary = trellis_binary().expect("the binary was built");
-        let cluster = Cluster::start_with_auto_restart(&binary, 3).expect("a cluster");
+        let cluster = Cluster::builder()
+            .nodes(3)
+            .auto_restart()
+            .start()
+            .expect("a cluster");
         let tube = TubeName::parse(b"kept").expect("a valid name");
         let mut client = Client::for_tube(cluster.address(0), &tube).expect("a client");
         let mut jobs = BTreeMap::new();
@@ -107,7 +96,7 @@ impl FilledCluster {
     /// Kills the node and waits until its admin port stops responding. `trellis local` restarts it after three seconds.
     fn kill(&self, node: u16) {
         self.cluster.kill(node).expect("the node was running");
-        wait_until("end of the process", || {
+        wait_until_within(TIMEOUT, "end of the process", || {
             match status(self.cluster.admin_address(node)) {
                 Err(_) => Ok(()),
                 Ok(state) => Err(state.to_string()),
@@ -129,7 +118,7 @@ impl FilledCluster {
     /// Takes a snapshot on every node, so that the state and snapshot directories contain files.
     fn take_snapshots(&self) {
         for node in 0..3 {
-            wait_until("snapshot", || {
+            wait_until_within(TIMEOUT, "snapshot", || {
                 let before =
                     status(self.cluster.admin_address(node)).map_err(|error| error.to_string())?;
                 self.trellis(&["snapshot", "--addr", &self.url(node)]);
@@ -167,7 +156,7 @@ impl FilledCluster {
 
     /// Repeats [`Self::check_jobs`] until the node is available, for example after an election.
     fn wait_for_jobs(&self, node: u16) {
-        wait_until("jobs that stay", || {
+        wait_until_within(TIMEOUT, "jobs that stay", || {
             self.check_jobs(node).map_err(|error| error.to_string())
         });
     }
@@ -198,7 +187,7 @@ impl FilledCluster {
 
     /// Waits until all three nodes are voters, serve clients and report the same digest.
     fn wait_until_healthy(&self) {
-        wait_until("peace", || {
+        wait_until_within(TIMEOUT, "peace", || {
             let mut statuses = Vec::new();
             for node in 0..3 {
                 statuses.push(
@@ -231,7 +220,7 @@ impl FilledCluster {
     /// directory.
     fn rebuild(&self, node: u16, online: bool) {
         let (dir, url) = (self.data_dir(node), self.url(node));
-        wait_until("rebuilding", || {
+        wait_until_within(TIMEOUT, "rebuilding", || {
             let output = match online {
                 true => self.trellis(&["rebuild", "--addr", &url]),
                 false => self.trellis(&["rebuild", "--data-dir", &dir.to_string_lossy()]),
@@ -363,7 +352,7 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
             path.display()
         );
 
-        let failure = wait_until("verdict", || {
+        let failure = wait_until_within(TIMEOUT, "verdict", || {
             if let Some(reason) = filled.failure_reason(victim, log_offset) {
                 return Ok(Some(reason));
             }
@@ -459,7 +448,7 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
     let old_id = node_id(&filled, victim);
     filled.cluster.kill(victim).expect("the node was running");
     // Retry, because the kernel releases the directory's lock only when the last thread of the process has exited.
-    let job = wait_until("folder that nobody has", || {
+    let job = wait_until_within(TIMEOUT, "folder that nobody has", || {
         corrupt_job_priority(&filled.data_dir(victim)).map_err(|error| error.to_string())
     });
     println!("node {victim}: job {job} is more urgent now, with good checksums");
@@ -469,11 +458,11 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
         let state = status(filled.cluster.admin_address(victim)).map_err(|err| err.to_string())?;
         quarantine_reason(&state).ok_or_else(|| state.to_string())
     };
-    let reason = wait_until("quarantine", quarantined);
+    let reason = wait_until_within(TIMEOUT, "quarantine", quarantined);
     println!("  out: {reason}");
     assert!(reason.contains("which a majority confirms"), "{reason}");
     assert!(get(filled.cluster.admin_address(victim), "/readyz").is_err());
-    wait_until("closed doors", || {
+    wait_until_within(TIMEOUT, "closed doors", || {
         match Client::connect(filled.cluster.address(victim)) {
             Err(_) => Ok(()),
             Ok(_) => Err("a client is let in".to_owned()),
@@ -492,7 +481,10 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
 
     // The quarantine survives a restart, and leadership cannot be transferred to the node.
     filled.kill(victim);
-    assert_eq!(wait_until("quarantine", quarantined), reason);
+    assert_eq!(
+        wait_until_within(TIMEOUT, "quarantine", quarantined),
+        reason
+    );
     let others: Vec<_> = (0..3).filter(|node| *node != victim).collect();
     let addresses: Vec<_> = others
         .iter()
@@ -533,7 +525,10 @@ fn a_quarantined_node_keeps_running_while_it_is_rebuilt() {
         let reason = state["quarantined"].as_str().map(str::to_owned);
         reason.ok_or_else(|| state.to_string())
     };
-    println!("  out: {}", wait_until("quarantine", quarantined));
+    println!(
+        "  out: {}",
+        wait_until_within(TIMEOUT, "quarantine", quarantined)
+    );
     let pid = filled.cluster.pid(victim).expect("the node is running");
 
     // Imitate a slow rebuild: hold the directory's lock, and mark the directory as being rebuilt.

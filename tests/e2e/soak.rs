@@ -26,8 +26,7 @@ fn tube(name: &str) -> TubeName {
 /// Checks the table in design 9 on a node that has lost its majority, and that the cluster recovers afterwards.
 #[test]
 fn two_of_three_freeze_for_twenty_seconds() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     let roles = Roles::discover(&cluster);
     let address = cluster.address(roles.followers[0]);
     let frozen = [roles.leader, roles.followers[1]];
@@ -163,8 +162,7 @@ fn two_of_three_freeze_for_twenty_seconds() {
 fn an_idle_cluster_uses_little_cpu() {
     const SECONDS: u64 = 20;
 
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     let cpu_used = || -> f64 {
         (0..3)
             .map(|node| cpu_seconds(&cluster, node).expect("the node is running"))
@@ -210,8 +208,7 @@ fn a_million_jobs_survive_a_restart() {
     const CLIENTS: usize = 8;
     const PIPELINE_DEPTH: usize = 1000;
 
-    let binary = trellis_binary().expect("the binary was built");
-    let mut cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let mut cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     let memory = |cluster: &Cluster| -> Vec<u64> {
         (0..3)
             .map(|node| resident_bytes(cluster, node).expect("the node is running"))

@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 use trellis_testkit::{
-    process::{Cluster, trellis_binary},
+    process::Cluster,
     user::{User, text, user, user_at},
     wait_until,
 };
@@ -24,12 +24,11 @@ const SETTINGS: [(&str, &str); 3] = [
 const PROXIED: (&str, &str) = ("X-Forwarded-For", "192.0.2.7");
 
 fn start_cluster(groups: u16) -> Cluster {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = match groups {
-        1 => Cluster::start_with_env(&binary, 1, &SETTINGS),
-        _ => Cluster::start_groups_with_env(&binary, (groups, 1), &SETTINGS),
-    };
-    let cluster = cluster.expect("a cluster");
+    let cluster = Cluster::builder()
+        .groups(groups)
+        .settings(&SETTINGS)
+        .start()
+        .expect("a cluster");
     user(&cluster, 0).expect_ok("PUT", "/queues/q", json!({"max_retries": 0}));
     cluster
 }

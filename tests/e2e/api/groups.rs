@@ -15,9 +15,13 @@ use tungstenite::Message;
 
 /// Nodes 0 to 2 form group 0. Nodes 3 to 5 form group 1, which owns the queues whose names start with `b.`.
 fn start_cluster() -> Cluster {
-    let binary = trellis_binary().expect("the binary was built");
     let settings = [("TRELLIS_API_AUTH", "remote")];
-    let cluster = Cluster::start_groups_with_env(&binary, (2, 3), &settings).expect("two groups");
+    let cluster = Cluster::builder()
+        .groups(2)
+        .nodes(3)
+        .settings(&settings)
+        .start()
+        .expect("two groups");
     let rule = r#"{"pattern":"b.*","groups":[1]}"#;
     let timeout = std::time::Duration::from_secs(30);
     let placed = http_request(

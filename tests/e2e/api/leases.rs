@@ -19,7 +19,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 use trellis_testkit::{
     admin::{get, http_request_with_headers},
-    process::{Cluster, trellis_binary},
+    process::Cluster,
     wait_until,
 };
 
@@ -232,8 +232,11 @@ fn each_message_is_done_once_while_nodes_die() {
     let messages = env_or("TRELLIS_MESSAGES", 2_000);
     let seed = env_or("TRELLIS_SEED", 1) as u64;
     println!("TRELLIS_MESSAGES={messages} TRELLIS_SEED={seed}");
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_with_auto_restart(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder()
+        .nodes(3)
+        .auto_restart()
+        .start()
+        .expect("a cluster");
     let settings = json!({"max_retries": null, "retry_delay_s": 0}).to_string();
     let address = cluster.api_address(0);
     let created =

@@ -8,19 +8,16 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use trellis_testkit::{
-    admin::get,
-    process::{Cluster, trellis_binary},
-    user::user,
-    wait_until,
-};
+use trellis_testkit::{admin::get, process::Cluster, user::user, wait_until};
 
 const MEMORY_MIB: u64 = 256;
 
 fn small_node(memory_mib: u64) -> Cluster {
     let memory = (memory_mib << 20).to_string();
     let settings = [("TRELLIS_MEMORY_BYTES_MAX", memory.as_str())];
-    let cluster = Cluster::start_with_env(&trellis_binary().expect("a binary"), 1, &settings)
+    let cluster = Cluster::builder()
+        .settings(&settings)
+        .start()
         .expect("a node");
     for queue in ["busy", "quiet"] {
         user(&cluster, 0).expect_ok(

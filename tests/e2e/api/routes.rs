@@ -11,7 +11,7 @@ use std::{
 use serde_json::{Value, json};
 use trellis_testkit::{
     Client, Roles,
-    process::{Cluster, trellis_binary},
+    process::Cluster,
     user::{text, user},
     wait_until,
 };
@@ -19,7 +19,7 @@ use trellis_types::{Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 fn start_cluster(nodes: u16) -> Cluster {
-    Cluster::start(&trellis_binary().expect("the binary was built"), nodes).expect("a cluster")
+    Cluster::builder().nodes(nodes).start().expect("a cluster")
 }
 
 #[test]
@@ -514,12 +514,14 @@ fn each_client_error_has_its_code() {
 /// A token grants its permissions until it is deleted.
 #[test]
 fn a_token_grants_only_its_permissions() {
-    let binary = trellis_binary().expect("the binary was built");
     let settings = [
         ("TRELLIS_API_AUTH", "remote"),
         ("TRELLIS_PRICE_PER_MILLION", "2.5"),
     ];
-    let cluster = Cluster::start_with_env(&binary, 1, &settings).expect("a cluster");
+    let cluster = Cluster::builder()
+        .settings(&settings)
+        .start()
+        .expect("a cluster");
     let admin = user(&cluster, 0);
     for queue in ["mail", "orders"] {
         admin.expect_ok("PUT", &format!("/queues/{queue}"), json!({}));

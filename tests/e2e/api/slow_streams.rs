@@ -3,18 +3,12 @@
 use std::{net::TcpStream, time::Duration};
 
 use serde_json::{Value, json};
-use trellis_testkit::{
-    admin::http_request,
-    process::{Cluster, trellis_binary},
-    user::user,
-    wait_until,
-};
+use trellis_testkit::{admin::http_request, process::Cluster, user::user, wait_until};
 use tungstenite::Message;
 
 #[test]
 fn workers_that_stop_reading_delay_no_request_to_their_group() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_groups(&binary, 2, 1).expect("two groups");
+    let cluster = Cluster::builder().groups(2).start().expect("two groups");
     let (near, far) = (user(&cluster, 0), user(&cluster, 1));
     let rule = r#"{"pattern":"far*","groups":[1]}"#;
     let timeout = Duration::from_secs(30);

@@ -91,8 +91,11 @@ fn verify_signature(secret: &str, delivery: &Delivery) {
 fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_dies() {
     let (messages, seed) = (env_or("TRELLIS_MESSAGES", 300), env_or("TRELLIS_SEED", 1));
     println!("TRELLIS_MESSAGES={messages} TRELLIS_SEED={seed}");
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_with_env(&binary, 3, ALLOW_LOOPBACK).expect("a cluster");
+    let cluster = Cluster::builder()
+        .nodes(3)
+        .settings(ALLOW_LOOPBACK)
+        .start()
+        .expect("a cluster");
     let roles = Roles::discover(&cluster);
     let (leader, follower) = (roles.leader, roles.followers[0]);
 
@@ -220,8 +223,10 @@ fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
     // With 10 requests per queue, the default fills the delivery slots that all queues share (2,000 with 4 GiB of
     // memory). Another queue then has only its one reserved slot.
     let hanging_queues = env_or("TRELLIS_HANGING", 200);
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_with_env(&binary, 1, ALLOW_LOOPBACK).expect("a cluster");
+    let cluster = Cluster::builder()
+        .settings(ALLOW_LOOPBACK)
+        .start()
+        .expect("a cluster");
     let hanging_receiver = Receiver::start(|_| Reaction::Hang(Duration::from_secs(60)));
     let healthy_receiver = Receiver::start(|_| Reaction::Respond(200, ""));
     let create_webhook = |queue: &str, url: &str| {
@@ -326,8 +331,10 @@ fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
 fn a_backlog_is_delivered_in_batches_over_reused_connections() {
     const MESSAGES: usize = 3_000;
     const CONCURRENCY: usize = 64;
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_with_env(&binary, 1, ALLOW_LOOPBACK).expect("a cluster");
+    let cluster = Cluster::builder()
+        .settings(ALLOW_LOOPBACK)
+        .start()
+        .expect("a cluster");
     // One message hangs. The others of its batch must not wait for it.
     let receiver = Receiver::start(|delivery| match &delivery.body[..] {
         b"1500" => Reaction::Hang(Duration::from_secs(600)),
@@ -379,8 +386,11 @@ fn a_backlog_is_delivered_in_batches_over_reused_connections() {
 
 #[test]
 fn any_node_allows_pulls_as_soon_as_the_webhook_is_removed() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_with_env(&binary, 3, ALLOW_LOOPBACK).expect("a cluster");
+    let cluster = Cluster::builder()
+        .nodes(3)
+        .settings(ALLOW_LOOPBACK)
+        .start()
+        .expect("a cluster");
     expect_ok(&cluster, 0, "PUT", "/v1/queues/q", &json!({}));
     let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
     let (path, consumer) = (
@@ -399,8 +409,10 @@ fn any_node_allows_pulls_as_soon_as_the_webhook_is_removed() {
 /// so they are tried first.
 #[test]
 fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_with_env(&binary, 1, ALLOW_LOOPBACK).expect("a cluster");
+    let cluster = Cluster::builder()
+        .settings(ALLOW_LOOPBACK)
+        .start()
+        .expect("a cluster");
     let is_down = Arc::new(AtomicBool::new(true));
     let down = Arc::clone(&is_down);
     let receiver = Receiver::start(move |delivery| match &delivery.body[..] {
@@ -444,8 +456,7 @@ fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
 /// Forty one-time schedules are due in the second in which the leader is killed.
 #[test]
 fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     let roles = Roles::discover(&cluster);
     let (leader, follower) = (roles.leader, roles.followers[0]);
     expect_ok(&cluster, follower, "PUT", "/v1/queues/reports", &json!({}));

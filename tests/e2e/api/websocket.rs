@@ -6,7 +6,7 @@ use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use trellis_testkit::{
     admin::{http_request_with_headers, status},
-    process::{Cluster, trellis_binary},
+    process::Cluster,
     wait_until,
 };
 use tungstenite::{
@@ -19,8 +19,11 @@ use tungstenite::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn start_cluster(nodes: u16, settings: &[(&str, &str)]) -> Cluster {
-    let binary = trellis_binary().expect("the binary was built");
-    Cluster::start_with_env(&binary, nodes, settings).expect("a cluster")
+    Cluster::builder()
+        .nodes(nodes)
+        .settings(settings)
+        .start()
+        .expect("a cluster")
 }
 
 /// Sends an API request to `node`, asserts a 2xx status, and returns the JSON body.
@@ -206,8 +209,11 @@ fn a_worker_receives_batches_from_several_queues_and_settles_each_message() {
 
 #[test]
 fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_with_auto_restart(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder()
+        .nodes(3)
+        .auto_restart()
+        .start()
+        .expect("a cluster");
     expect_ok(
         &cluster,
         0,
@@ -280,8 +286,11 @@ fn finish_batch_during_stop(cluster: &Cluster, worker: &mut Worker, node: u16) {
 
 #[test]
 fn a_worker_finishes_a_batch_of_another_group_while_its_node_stops() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_groups(&binary, 2, 3).expect("a cluster");
+    let cluster = Cluster::builder()
+        .groups(2)
+        .nodes(3)
+        .start()
+        .expect("a cluster");
     let rule = r#"{"pattern":"q","groups":[1]}"#;
     let placed = http_request_with_headers(
         cluster.admin_address(0),

@@ -17,7 +17,7 @@ const PROJECT: &str = "\u{feff}[[queues.producers]]\r\nbinding = \"MAIL\"\r\nque
 #[test]
 fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
     let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 1).expect("a cluster");
+    let cluster = Cluster::builder().start().expect("a cluster");
     let dir = temporary_dir().expect("a directory");
     let file = dir.path().join("project.toml");
     fs::write(&file, PROJECT).expect("written");
@@ -88,7 +88,7 @@ fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
 #[test]
 fn a_partly_refused_file_leaves_no_queue_with_the_wrong_settings() {
     let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 1).expect("a cluster");
+    let cluster = Cluster::builder().start().expect("a cluster");
     let dir = temporary_dir().expect("a directory");
     let file = dir.path().join("project.toml");
     let apply = |text: &str| {
@@ -193,7 +193,10 @@ fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
     let binary = trellis_binary().expect("the binary was built");
     // The webhook URL must be allowed, although its queue stays empty and nothing is sent to it.
     let settings = [("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
-    let cluster = Cluster::start_with_env(&binary, 1, &settings).expect("a cluster");
+    let cluster = Cluster::builder()
+        .settings(&settings)
+        .start()
+        .expect("a cluster");
     let dir = temporary_dir().expect("a directory");
     let file = dir.path().join("project.toml");
     let apply = |text: &str, extra_args: &[&str]| {

@@ -291,8 +291,10 @@ fn limited_tokens_can_plan_and_never_import_into_another_cluster() {
         ("TRELLIS_API_AUTH", "all"),
         ("TRELLIS_ADMIN_ACCESS", &access),
     ];
-    let production =
-        super::Cluster::start_with_env(&super::binary(), 1, &settings).expect("a cluster");
+    let production = super::Cluster::builder()
+        .settings(&settings)
+        .start()
+        .expect("a cluster");
     let run = |token: &str, line: &str| {
         let mut command = drill.command(&super::binary(), b"");
         command

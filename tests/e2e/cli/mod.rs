@@ -99,7 +99,11 @@ impl Shell {
             ("TRELLIS_API_AUTH", "remote"),
         ];
         Self {
-            cluster: Cluster::start_groups_with_env(server, (groups, 1), &settings)
+            cluster: Cluster::builder()
+                .binary(server)
+                .groups(groups)
+                .settings(&settings)
+                .start()
                 .expect("a cluster"),
             directory: temporary_dir().expect("a directory"),
         }

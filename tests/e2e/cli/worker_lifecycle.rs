@@ -53,7 +53,7 @@ fn a_script_processes_each_message_once_although_the_leader_is_frozen() {
 
 fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Result<()>) {
     let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     let roles = Roles::discover(&cluster);
     let leader = roles.leader;
     // List the leader first, so that the worker starts on the node that will fail.
@@ -98,7 +98,7 @@ fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Resu
 #[test]
 fn sighup_stops_a_worker_gracefully_unless_it_is_ignored() {
     let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 1).expect("a cluster");
+    let cluster = Cluster::builder().start().expect("a cluster");
     let api = cluster.api_address(0).to_string();
     let dir = temporary_dir().expect("a directory");
     let [started_file, may_end_file] = ["begun", "may-end"].map(|name| dir.path().join(name));
@@ -167,7 +167,10 @@ fn a_token_that_may_only_consume_is_enough_for_a_worker() {
         ("TRELLIS_API_AUTH", "all"),
         ("TRELLIS_ADMIN_ACCESS", &*file),
     ];
-    let cluster = Cluster::start_with_env(&binary, 1, &settings).expect("a cluster");
+    let cluster = Cluster::builder()
+        .settings(&settings)
+        .start()
+        .expect("a cluster");
     let api = cluster.api_address(0).to_string();
     let as_admin = |args: &[&str]| queues(&api, &[args, &["--token-file", &admin]].concat(), None);
     for queue in ["mail", "orders"] {

@@ -46,8 +46,7 @@ fn netcat(address: SocketAddr, lines: &str) -> String {
 
 #[test]
 fn a_job_put_on_one_node_is_reserved_on_another_and_gone_on_the_third() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     assert_eq!(
         netcat(cluster.address(1), "put 0 0 60 5\nhello\nquit\n"),
         "INSERTED 1\n"
@@ -68,8 +67,7 @@ fn a_job_put_on_one_node_is_reserved_on_another_and_gone_on_the_third() {
 /// readable.
 #[test]
 fn no_other_user_of_the_machine_can_read_jobs() {
-    let binary = trellis_binary().expect("the binary was built");
-    let mut cluster = Cluster::start(&binary, 1).expect("a cluster");
+    let mut cluster = Cluster::builder().start().expect("a cluster");
     let dir = cluster.data_dir().join("node-0");
     netcat(cluster.address(0), "put 0 0 60 6\nsecret\nquit\n");
     assert_eq!(accessible_to_others(&dir), [] as [PathBuf; 0]);
@@ -102,8 +100,7 @@ fn accessible_to_others(path: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn every_metric_is_documented() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 1).expect("a cluster");
+    let cluster = Cluster::builder().start().expect("a cluster");
     let metrics = get(cluster.admin_address(0), "/metrics").expect("metrics");
     let document = repository_path("docs/operations.md");
     let document = fs::read_to_string(document).expect("the document");
@@ -123,8 +120,7 @@ fn every_metric_is_documented() {
 /// See design 4.5.
 #[test]
 fn an_idle_cluster_writes_nothing() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     // A blocked reserve must not cause further writes either.
     let tube = TubeName::parse(b"quiet").expect("a valid name");
     let mut worker = Client::for_tube(cluster.address(1), &tube).expect("a client");
@@ -166,8 +162,11 @@ fn an_idle_cluster_writes_nothing() {
 /// A node with a known name and an empty disk gets a new ID (design 12.4).
 #[test]
 fn a_node_that_lost_its_data_directory_rejoins_as_a_new_member() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_with_auto_restart(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder()
+        .nodes(3)
+        .auto_restart()
+        .start()
+        .expect("a cluster");
     let victim = Roles::discover(&cluster).followers[0];
     let survivor = Roles::discover(&cluster).leader;
     let tube = TubeName::parse(b"kept").expect("a valid name");

@@ -20,8 +20,9 @@ use trellis_checker::{
     history::{self, FaultStage, Header, NodeEvent, Requirements, TimeBounds},
 };
 use trellis_testkit::{
-    process::{Cluster, trellis_binary},
+    process::Cluster,
     recording::{NodeAddress, Recording},
+    wait_until_within,
 };
 
 /// Parses an environment variable, or returns `default` if it is unset or invalid.
@@ -54,8 +55,11 @@ impl CheckedRun {
         println!(
             "replay: CHECKED_SEED={seed} CHECKED_PROFILE={profile} sh tests/scripts/cargo.sh test -p trellis-tests --test e2e cluster::checked::{name}"
         );
-        let binary = trellis_binary().expect("a trellis binary");
-        let cluster = Cluster::start_with_auto_restart(&binary, 3).expect("a cluster");
+        let cluster = Cluster::builder()
+            .nodes(3)
+            .auto_restart()
+            .start()
+            .expect("a cluster");
         let nodes = (0..cluster.nodes())
             .map(|node| NodeAddress {
                 name: node_name(node),
@@ -105,22 +109,15 @@ impl CheckedRun {
     fn wait_for_restart(&self, nodes: &[u16]) {
         for node in nodes {
             let killed_pid = self.killed.borrow().get(node).copied().flatten();
-            let deadline = Instant::now() + Duration::from_secs(60);
-            let is_back = || {
-                self.cluster
+            let description = format!("{} to restart", node_name(*node));
+            wait_until_within(Duration::from_secs(60), &description, || {
+                let is_back = self
+                    .cluster
                     .pid(*node)
                     .is_ok_and(|pid| Some(pid) != killed_pid)
-                    && TcpStream::connect(self.cluster.address(*node)).is_ok()
-            };
-            while !is_back() {
-                let name = node_name(*node);
-                assert!(
-                    Instant::now() < deadline,
-                    "{name} did not restart\n{}",
-                    self.cluster.log()
-                );
-                thread::sleep(Duration::from_millis(50));
-            }
+                    && TcpStream::connect(self.cluster.address(*node)).is_ok();
+                is_back.then_some(()).ok_or_else(|| self.cluster.log())
+            });
             self.recording
                 .record_node_event(&node_name(*node), NodeEvent::Started);
         }

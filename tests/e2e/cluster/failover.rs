@@ -2,11 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use trellis_testkit::{
-    Client, Load, Roles, print_summary,
-    process::{Cluster, trellis_binary},
-    rounds,
-};
+use trellis_testkit::{Client, Load, Roles, print_summary, process::Cluster, rounds};
 use trellis_types::{JobId, Priority, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
@@ -175,6 +171,5 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
 }
 
 fn start_cluster() -> Cluster {
-    let binary = trellis_binary().expect("the binary was built");
-    Cluster::start(&binary, 3).expect("a cluster")
+    Cluster::builder().nodes(3).start().expect("a cluster")
 }

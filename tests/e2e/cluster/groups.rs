@@ -8,7 +8,7 @@ use std::{
 use trellis_testkit::{
     Client, Roles,
     admin::{HttpResponse, http_request},
-    process::{Cluster, trellis_binary},
+    process::Cluster,
     wait_until,
 };
 use trellis_types::TubeName;
@@ -61,8 +61,11 @@ fn watching_client(cluster: &Cluster, node: u16, tubes: &[&str]) -> Client {
 /// Nodes 0 to 2 form group 0, and nodes 3 to 5 form group 1.
 #[test]
 fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
-    let binary = trellis_binary().expect("a binary to test");
-    let cluster = Cluster::start_groups(&binary, 2, 3).expect("the groups get ready");
+    let cluster = Cluster::builder()
+        .groups(2)
+        .nodes(3)
+        .start()
+        .expect("the groups get ready");
     // Any node accepts a placement, even one outside group 0.
     let placed = place(&cluster, 4, "tenant-a*", "1");
     assert_eq!(placed.status, 200, "{}", placed.body);
@@ -186,8 +189,11 @@ fn watching_clients(cluster: &Cluster) -> Vec<Client> {
 /// An unfinished placement blocks puts to its tubes, so the next leader must complete it or roll it back.
 #[test]
 fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
-    let binary = trellis_binary().expect("a binary to test");
-    let cluster = Cluster::start_groups(&binary, 2, 3).expect("the groups get ready");
+    let cluster = Cluster::builder()
+        .groups(2)
+        .nodes(3)
+        .start()
+        .expect("the groups get ready");
     let group_0: Vec<_> = (0..3).map(|node| (node, cluster.address(node))).collect();
     let roles = Roles::discover_among(&group_0);
     // Freeze group 1, so that the placement is still in progress when the leader is killed.
@@ -241,8 +247,11 @@ fn rules(cluster: &Cluster, node: u16) -> (u64, String) {
 
 #[test]
 fn a_worker_finishes_a_job_of_another_group_after_its_node_has_died() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_groups(&binary, 2, 3).expect("the groups get ready");
+    let cluster = Cluster::builder()
+        .groups(2)
+        .nodes(3)
+        .start()
+        .expect("the groups get ready");
     assert_eq!(place(&cluster, 0, "away", "1").status, 200);
     let mut worker = Client::for_tube(cluster.address(0), &tube("away")).expect("a client");
     let job = worker.put("work", 0).expect("a put");

@@ -165,8 +165,10 @@ fn one_node_conforms_over_tls() {
 
 #[test]
 fn a_cluster_conforms_through_a_follower() {
-    let binary = trellis_binary().expect("a binary to test");
-    let cluster = Cluster::start(&binary, 3).expect("the cluster gets ready");
+    let cluster = Cluster::builder()
+        .nodes(3)
+        .start()
+        .expect("the cluster gets ready");
     assert_conforms(&Backend {
         name: "three nodes through a follower".into(),
         server_kind: ServerKind::Trellis,
@@ -178,8 +180,10 @@ fn a_cluster_conforms_through_a_follower() {
 
 #[test]
 fn a_cluster_conforms_with_clients_on_different_nodes() {
-    let binary = trellis_binary().expect("a binary to test");
-    let cluster = Cluster::start(&binary, 3).expect("the cluster gets ready");
+    let cluster = Cluster::builder()
+        .nodes(3)
+        .start()
+        .expect("the cluster gets ready");
     assert_conforms(&Backend {
         name: "three nodes, each person at another".into(),
         server_kind: ServerKind::Trellis,
@@ -192,8 +196,10 @@ fn a_cluster_conforms_with_clients_on_different_nodes() {
 /// Runs the scripts on two single-node groups with these routing rules. The clients of a script are spread over both
 /// nodes.
 fn assert_two_groups_conform(name: &str, rules: &[(&str, &str)]) {
-    let binary = trellis_binary().expect("a binary to test");
-    let cluster = Cluster::start_groups(&binary, 2, 1).expect("the groups get ready");
+    let cluster = Cluster::builder()
+        .groups(2)
+        .start()
+        .expect("the groups get ready");
     for (pattern, groups) in rules {
         let body = format!(r#"{{"pattern":"{pattern}","groups":[{groups}]}}"#);
         let placed = http_request(

@@ -14,7 +14,7 @@ use std::{
 
 use trellis_testkit::{
     Roles,
-    process::{Cluster, Server, ServerCommand, trellis_binary},
+    process::{Cluster, Server, ServerCommand},
     repository_path,
 };
 
@@ -39,8 +39,7 @@ const CONCURRENCY: usize = 4;
 
 #[test]
 fn every_client_library_works_through_followers() {
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     let followers = Roles::discover(&cluster).followers;
     let [worker, producer] = followers[..] else {
         panic!("two of three nodes follow: {followers:?}");

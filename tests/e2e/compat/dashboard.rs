@@ -2,17 +2,13 @@
 
 use std::process::{Command, Stdio};
 
-use trellis_testkit::{
-    process::{Cluster, trellis_binary},
-    repository_path,
-};
+use trellis_testkit::{process::Cluster, repository_path};
 
 #[test]
 fn the_browser_suite_passes() {
     // Allow webhook URLs on loopback.
     let settings = [("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
-    let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_with_env(&binary, 3, &settings);
+    let cluster = Cluster::builder().nodes(3).settings(&settings).start();
     let cluster = cluster.expect("a cluster");
     let join_nodes = |describe: &dyn Fn(u16) -> String| {
         let all: Vec<String> = (0..cluster.nodes()).map(describe).collect();

@@ -10,7 +10,7 @@ use std::{
 use serde_json::json;
 use trellis_testkit::{
     admin::http_request_with_headers,
-    process::{Cluster, free_port, temporary_dir, trellis_binary},
+    process::{Cluster, free_port, temporary_dir},
     user::user,
     wait_until,
 };
@@ -26,7 +26,9 @@ impl Drop for Nginx {
 #[test]
 fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
     let settings = [("TRELLIS_API_HOSTS", "ops.example")];
-    let cluster = Cluster::start_with_env(&trellis_binary().expect("a binary"), 1, &settings)
+    let cluster = Cluster::builder()
+        .settings(&settings)
+        .start()
         .expect("a node");
     user(&cluster, 0).expect_ok("PUT", "/queues/schedule%2Freport", json!({}));
 

@@ -28,7 +28,7 @@ const WORKERS: [&str; 3] = [
 #[test]
 fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redriven() {
     let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     let roles = Roles::discover(&cluster);
     let [api_node, worker_node] = roles.followers[..] else {
         panic!("two of three nodes follow: {roles:?}");

@@ -18,7 +18,7 @@ use std::{
 use trellis_types::{JobId, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
-use crate::Client;
+use crate::{Client, wait_until};
 
 /// The results that the clients of a [`Load`] observed.
 #[derive(Debug, Default)]
@@ -152,21 +152,13 @@ impl Load {
     /// Waits until `count` more puts are acknowledged. Panics with the clients' errors after 30 s.
     pub fn wait_for_puts(&self, count: usize) {
         let target = self.ledger().acknowledged.len() + count;
-        let deadline = Instant::now() + Duration::from_secs(30);
-        loop {
+        wait_until(&format!("{target} acknowledged puts"), || {
             let ledger = self.ledger();
-            let acknowledged = ledger.acknowledged.len();
-            if acknowledged >= target {
-                return;
+            match ledger.acknowledged.len() {
+                acknowledged if acknowledged >= target => Ok(()),
+                acknowledged => Err(format!("{acknowledged} puts, errors {:?}", ledger.errors)),
             }
-            assert!(
-                Instant::now() < deadline,
-                "{acknowledged} of {target} puts, errors {:?}",
-                ledger.errors
-            );
-            drop(ledger);
-            thread::sleep(Duration::from_millis(5));
-        }
+        });
     }
 
     /// Stops the producers, lets the workers empty the tube, and returns the ledger. A worker that had an error has

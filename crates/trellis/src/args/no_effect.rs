@@ -188,7 +188,9 @@ impl Fixture {
     fn new() -> Self {
         let binary = trellis_binary().expect("the binary was built");
         let node = || {
-            Cluster::start_with_env(&binary, 1, &[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")])
+            Cluster::builder()
+                .settings(&[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")])
+                .start()
                 .expect("a node")
         };
         let fixture = Self {

@@ -37,7 +37,7 @@ fn take(cluster: &Cluster, name: &str) -> Box<dyn Any> {
 
 #[test]
 fn a_worker_crash_costs_an_attempt_but_a_node_crash_does_not() {
-    let cluster = Cluster::start_groups(&trellis_binary().unwrap(), 2, 1).unwrap();
+    let cluster = Cluster::builder().groups(2).start().unwrap();
     // The request returns once both groups use the routing table.
     let rule = r#"{"pattern":"other","groups":[1]}"#;
     let placed = http_request(

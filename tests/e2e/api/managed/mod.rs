@@ -9,15 +9,17 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 use trellis_testkit::{
-    process::{Cluster, trellis_binary},
+    process::Cluster,
     user::{User, text, user},
     wait_until,
 };
 
 /// Starts one node that may send webhooks to loopback.
 fn start_node() -> Cluster {
-    let binary = trellis_binary().expect("the binary was built");
-    Cluster::start_with_env(&binary, 1, &[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")]).expect("a node")
+    Cluster::builder()
+        .settings(&[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")])
+        .start()
+        .expect("a node")
 }
 
 #[derive(Clone, Copy)]

@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use trellis_testkit::{Client, process::temporary_dir, rounds, stats, wait_until};
+use trellis_testkit::{Client, process::temporary_dir, rounds, stats, wait_until_within};
 use trellis_types::{JobId, Priority, Seconds};
 use trellis_wire::beanstalk::{Reply, Request};
 
@@ -213,11 +213,7 @@ fn crashes_during_an_import_lose_no_job_and_duplicates_are_reported() {
         clients.stop_producers.store(true, SeqCst);
         let last_import = run_import(&import_args);
         let drained = std::panic::catch_unwind(|| {
-            let deadline = Instant::now() + Duration::from_secs(30);
-            while Instant::now() < deadline && check_empty(new_address).is_err() {
-                thread::sleep(Duration::from_millis(50));
-            }
-            wait_until("empty servers", || {
+            wait_until_within(Duration::from_secs(60), "empty servers", || {
                 check_empty(old_address).and_then(|()| check_empty(new_address))
             });
         });

@@ -15,6 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::port::free_base_port_for;
+use crate::poll_until;
 
 /// How long a cluster may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,82 +40,115 @@ pub fn trellis_binary() -> io::Result<PathBuf> {
     })
 }
 
-/// A `trellis local` process and its nodes. Dropping it stops them all.
-pub struct Cluster {
-    local: Child,
-    binary: PathBuf,
-    base_port: u16,
-    /// The number of nodes in all groups together.
-    nodes: u16,
+/// The options of a [`Cluster`]. The default is one node of the binary under test, which is not restarted if it exits.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct ClusterBuilder {
+    binary: Option<PathBuf>,
+    nodes_per_group: u16,
     groups: u16,
-    /// Whether `trellis local` restarts a node that exits.
     auto_restart: bool,
-    variables: Vec<(String, String)>,
-    dir: TempDir,
+    settings: Vec<(String, String)>,
 }
 
-impl Cluster {
-    /// Starts `nodes` nodes and waits until `trellis local` prints "cluster ready". A node that exits is not restarted.
-    ///
-    /// If the cluster does not become ready, the error includes its output and log.
-    pub fn start(binary: &Path, nodes: u16) -> io::Result<Self> {
-        Self::start_with(binary, nodes, 1, false, &[])
+impl ClusterBuilder {
+    /// Runs `binary` instead of [`trellis_binary`].
+    pub fn binary(mut self, binary: &Path) -> Self {
+        self.binary = Some(binary.to_owned());
+        self
     }
 
-    /// Like [`Self::start`], but starts `groups` Raft groups of `nodes` nodes each. The first `nodes` nodes form group
-    /// 0, the next ones group 1, and so on.
-    pub fn start_groups(binary: &Path, groups: u16, nodes: u16) -> io::Result<Self> {
-        Self::start_with(binary, nodes, groups, false, &[])
+    /// Sets the number of nodes in each Raft group.
+    pub fn nodes(mut self, nodes: u16) -> Self {
+        self.nodes_per_group = nodes;
+        self
     }
 
-    /// Like [`Self::start_groups`], with environment variables for the nodes.
-    pub fn start_groups_with_env(
-        binary: &Path,
-        (groups, nodes): (u16, u16),
-        variables: &[(&str, &str)],
-    ) -> io::Result<Self> {
-        Self::start_with(binary, nodes, groups, false, variables)
+    /// Sets the number of Raft groups. The nodes are numbered group by group.
+    pub fn groups(mut self, groups: u16) -> Self {
+        self.groups = groups;
+        self
     }
 
-    /// Like [`Self::start`], but `trellis local` restarts a node three seconds after it exits.
-    pub fn start_with_auto_restart(binary: &Path, nodes: u16) -> io::Result<Self> {
-        Self::start_with(binary, nodes, 1, true, &[])
+    /// Makes `trellis local` restart a node three seconds after it exits.
+    pub fn auto_restart(mut self) -> Self {
+        self.auto_restart = true;
+        self
     }
 
-    /// Like [`Self::start`], with environment variables for the nodes.
-    pub fn start_with_env(
-        binary: &Path,
-        nodes: u16,
-        variables: &[(&str, &str)],
-    ) -> io::Result<Self> {
-        Self::start_with(binary, nodes, 1, false, variables)
-    }
-
-    fn start_with(
-        binary: &Path,
-        nodes: u16,
-        groups: u16,
-        auto_restart: bool,
-        variables: &[(&str, &str)],
-    ) -> io::Result<Self> {
+    /// Adds settings for all nodes, as environment variables.
+    pub fn settings(mut self, settings: &[(&str, &str)]) -> Self {
         let to_owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        let variables: Vec<_> = variables.iter().map(to_owned).collect();
-        let base_port = free_base_port_for(nodes * groups)?;
+        self.settings.extend(settings.iter().map(to_owned));
+        self
+    }
+
+    /// Starts the cluster and waits until `trellis local` prints "cluster ready". If it does not, the error includes
+    /// its output and log.
+    pub fn start(self) -> io::Result<Cluster> {
+        let base_port = free_base_port_for(self.nodes_per_group * self.groups)?;
         let dir = TempDir::with_prefix("trellis-cluster-")?;
-        let topology = (nodes, groups);
-        let local = spawn(binary, topology, base_port, auto_restart, &variables, &dir)?;
-        let mut cluster = Self {
-            local,
-            binary: binary.to_owned(),
+        let mut cluster = Cluster {
+            local: self.spawn(base_port, dir.path())?,
+            options: self,
             base_port,
-            nodes: nodes * groups,
-            groups,
-            auto_restart,
-            variables,
             dir,
         };
         cluster.wait_until_ready()?;
         Ok(cluster)
+    }
+
+    fn spawn(&self, base_port: u16, dir: &Path) -> io::Result<Child> {
+        let binary = self.binary.clone().map_or_else(trellis_binary, Ok)?;
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(dir.join("log"))?;
+        let mut local = super::clean_command(&binary);
+        local.envs(self.settings.iter().cloned());
+        local.args(["local", "--nodes", &self.nodes_per_group.to_string()]);
+        if self.groups > 1 {
+            local.args(["--groups", &self.groups.to_string()]);
+        }
+        if !self.auto_restart {
+            local.arg("--no-restart");
+        }
+        local
+            .arg("--data-dir")
+            .arg(dir.join("data"))
+            .args(["--base-port", &base_port.to_string()])
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(log)
+            .spawn()
+    }
+}
+
+/// A `trellis local` process and its nodes. Dropping it stops them all.
+///
+/// Use [`Nodes`](super::Nodes) to configure, start or stop nodes individually.
+pub struct Cluster {
+    local: Child,
+    options: ClusterBuilder,
+    base_port: u16,
+    dir: TempDir,
+}
+
+impl Cluster {
+    /// Returns the default options.
+    pub fn builder() -> ClusterBuilder {
+        ClusterBuilder {
+            binary: None,
+            nodes_per_group: 1,
+            groups: 1,
+            auto_restart: false,
+            settings: Vec::new(),
+        }
+    }
+
+    /// Starts one group of `nodes` nodes of `binary`, with the default options otherwise.
+    pub fn start(binary: &Path, nodes: u16) -> io::Result<Self> {
+        Self::builder().binary(binary).nodes(nodes).start()
     }
 
     /// Sends SIGKILL to all nodes, then restarts the cluster with the same ports and data, and waits until it is ready.
@@ -122,29 +156,19 @@ impl Cluster {
         // Kill `trellis local` first, so that it cannot restart a node.
         self.local.kill()?;
         self.local.wait()?;
-        for node in 0..self.nodes {
+        for node in 0..self.nodes() {
             // The node may be dead already.
             let _ = self.kill(node);
         }
         // A port becomes free only when the last thread of its process has exited.
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        let ports = (0..self.nodes).flat_map(|node| [0, 1, 2, 3].map(|port| 10 * node + port));
+        let ports = (0..self.nodes()).flat_map(|node| [0, 1, 2, 3].map(|port| 10 * node + port));
         for port in ports.map(|port| self.base_port + port) {
-            while TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err() {
-                if Instant::now() > deadline {
-                    return Err(io::Error::other(format!("port {port} outlives kill -9")));
-                }
-                thread::sleep(Duration::from_millis(5));
-            }
+            let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+            poll_until(STOP_TIMEOUT, Duration::from_millis(5), bind).map_err(|error| {
+                io::Error::other(format!("port {port} is not free after SIGKILL: {error}"))
+            })?;
         }
-        self.local = spawn(
-            &self.binary,
-            (self.nodes / self.groups, self.groups),
-            self.base_port,
-            self.auto_restart,
-            &self.variables,
-            &self.dir,
-        )?;
+        self.local = self.options.spawn(self.base_port, self.dir.path())?;
         self.wait_until_ready()
     }
 
@@ -196,7 +220,7 @@ impl Cluster {
 
     /// Returns the number of nodes in all groups together.
     pub fn nodes(&self) -> u16 {
-        self.nodes
+        self.options.nodes_per_group * self.options.groups
     }
 
     /// Returns the parent of the nodes' data directories.
@@ -239,7 +263,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let pids: Vec<_> = (0..self.nodes)
+        let pids: Vec<_> = (0..self.nodes())
             .filter_map(|node| self.pid(node).ok())
             .collect();
         for pid in &pids {
@@ -262,35 +286,4 @@ impl Drop for Cluster {
             }
         }
     }
-}
-
-fn spawn(
-    binary: &Path,
-    (nodes, groups): (u16, u16),
-    base_port: u16,
-    auto_restart: bool,
-    variables: &[(String, String)],
-    dir: &TempDir,
-) -> io::Result<Child> {
-    let log = fs::File::options()
-        .create(true)
-        .append(true)
-        .open(dir.path().join("log"))?;
-    let mut local = super::clean_command(binary);
-    local.envs(variables.iter().cloned());
-    local.args(["local", "--nodes", &nodes.to_string()]);
-    if groups > 1 {
-        local.args(["--groups", &groups.to_string()]);
-    }
-    if !auto_restart {
-        local.arg("--no-restart");
-    }
-    local
-        .arg("--data-dir")
-        .arg(dir.path().join("data"))
-        .args(["--base-port", &base_port.to_string()])
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(log)
-        .spawn()
 }

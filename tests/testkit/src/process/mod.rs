@@ -9,7 +9,7 @@ mod port;
 mod server;
 mod small_machines;
 
-pub use cluster::{Cluster, trellis_binary};
+pub use cluster::{Cluster, ClusterBuilder, trellis_binary};
 use freeze::freeze;
 pub use kill_on_drop::KillOnDrop;
 pub use node::{LaunchConfig, NodeProcess};

@@ -12,6 +12,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::clean_command;
+use crate::poll_until;
 
 /// How long a process may take to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -178,16 +179,17 @@ impl NodeProcess {
 
     /// Waits for the process to exit and returns its status. Fails after `timeout`, or if it was never started.
     pub fn wait_for_exit(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
-        let deadline = Instant::now() + timeout;
-        while self.is_alive() {
-            if Instant::now() > deadline {
-                let message = format!("{} does not end within {timeout:?}", self.launch.name);
-                return Err(io::Error::other(message));
+        let name = self.launch.name.clone();
+        poll_until(timeout, Duration::from_millis(5), || {
+            match self.is_alive() {
+                true => Err(io::Error::other(format!(
+                    "{name} did not exit within {timeout:?}"
+                ))),
+                false => Ok(()),
             }
-            thread::sleep(Duration::from_millis(5));
-        }
+        })?;
         self.exit_status
-            .ok_or_else(|| io::Error::other(format!("{} never ran", self.launch.name)))
+            .ok_or_else(|| io::Error::other(format!("{name} was never started")))
     }
 
     /// Waits until the client port accepts connections. Fails with the end of the log if the process exits or `timeout`

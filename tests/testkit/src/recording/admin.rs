@@ -1,16 +1,12 @@
 //! Samples the applied index, cluster time and digest of each node through its admin port.
 
-use std::{
-    io,
-    net::SocketAddr,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{io, net::SocketAddr, thread, time::Duration};
 
 use trellis_checker::history::Record;
 use trellis_types::Timestamp;
 
 use super::{RealEnvironment, RunContext};
+use crate::poll_until;
 
 /// The pause between two status requests to a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,14 +41,8 @@ pub(super) fn wait_for_status(
     address: SocketAddr,
     timeout: Duration,
 ) -> Result<NodeStatus, String> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        match read_status(address) {
-            Ok(status) => return Ok(status),
-            Err(error) if Instant::now() > deadline => return Err(format!("{address}: {error}")),
-            Err(_) => thread::sleep(POLL_INTERVAL),
-        }
-    }
+    poll_until(timeout, POLL_INTERVAL, || read_status(address))
+        .map_err(|error| format!("{address}: {error}"))
 }
 
 /// Records the node's status periodically until the run stops. Returns at once if the node has no admin port.
