@@ -246,8 +246,9 @@ bench-micro:
 
 soak:
 	@$(INSTALL) faults
-	@$(SUITE_SERVER) export TRELLIS_BIN="$$server" TRELLIS_ROUNDS=$(ROUNDS) TRELLIS_MESSAGES=100000; \
-		$(CARGO) test --profile fast --package trellis-tests --test e2e -- --nocapture --test-threads 1 failover:: partition:: leases:: && \
+	@$(SUITE_SERVER) export TRELLIS_BIN="$$server" TRELLIS_ROUNDS=$(ROUNDS) TRELLIS_MESSAGES=100000 TRELLIS_LATENCY_BOUNDS=1; \
+		$(CARGO) test --profile fast --package trellis-tests --test e2e -- --nocapture --test-threads 1 \
+			failover:: partition:: leases:: groups::six_nodes_are_one_queue && \
 		$(CARGO) test --profile fast --package trellis-tests --test soak -- --nocapture --test-threads 1
 	@$(CARGO) test --profile fast --package trellis-node --test idle_hour
 

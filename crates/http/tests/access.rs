@@ -8,13 +8,14 @@ use std::{
     path::Path,
     pin::Pin,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use tokio::sync::watch;
 use trellis_http::{AdminActions, AdminPort, AdminState, BackupChunks, Backups};
 use trellis_node::membership::AdminError;
 use trellis_service::{AccessControl, AccessFile, GeneratedToken, TokenPolicy};
+use trellis_testkit::{wait_until, wait_until_within};
 use trellis_types::{AllowList, Network};
 
 struct Stub;
@@ -197,17 +198,30 @@ fn removing_a_token_revokes_it_and_an_invalid_file_is_ignored() {
     let is_allowed = |token: &str| status(&send_request(address, "POST /v1/rebuild", token)) == 200;
     assert!(is_allowed(&ann));
 
+    let log = dir.path().join("log");
+    tracing_subscriber::fmt()
+        .with_writer(fs::File::create(&log).expect("a log file"))
+        .init();
+
     // A half-written file is ignored, and the next valid one takes effect.
     fs::write(&file, "[[token]]\nid = ").expect("a file");
-    std::thread::sleep(Duration::from_secs(6));
+    // The failure is logged about 15 s later, after the next poll and a grace period.
+    wait_until_within(Duration::from_secs(60), "the reload to fail", || {
+        let logged = fs::read_to_string(&log).expect("a log file");
+        logged
+            .contains("the changed files are invalid")
+            .then_some(())
+            .ok_or(logged)
+    });
     assert!(is_allowed(&ann), "the last valid file stays in effect");
     fs::write(&file, "").expect("a file");
     let bob = add_token(&file, "bob", "admin");
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while is_allowed(&ann) || !is_allowed(&bob) {
-        assert!(Instant::now() < deadline, "the new file is not read");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("the new file to take effect", || {
+        match (is_allowed(&ann), is_allowed(&bob)) {
+            (false, true) => Ok(()),
+            (ann, bob) => Err(format!("ann is allowed: {ann}, bob is allowed: {bob}")),
+        }
+    });
 }
 
 #[test]

@@ -184,16 +184,14 @@ fn nodes_are_killed_in_turn_and_no_invariant_is_violated() {
     run.finish().expect("a history that can be read");
 }
 
-/// One node is frozen for longer than an election takes, and another is killed meanwhile. A run that reaches the third
-/// round also freezes a node for longer than the node lease.
+/// One node is frozen for longer than an election takes, and another is killed meanwhile. The third freeze also
+/// outlasts the node lease.
 #[test]
 fn a_node_is_frozen_while_another_is_killed_and_no_invariant_is_violated() {
     let run = CheckedRun::start("a_node_is_frozen", 2);
     let started_at = Instant::now();
-    for (frozen, freeze_ms) in (0..3)
-        .cycle()
-        .zip([2_000, 5_000, 12_000].into_iter().cycle())
-    {
+    let freezes_ms = [2_000, 5_000, 12_000];
+    for (round, (frozen, freeze_ms)) in (0..3).zip(freezes_ms).cycle().enumerate() {
         let victim = (frozen + 1) % 3;
         thread::sleep(Duration::from_millis(2_000));
         run.set_frozen(frozen, true);
@@ -202,7 +200,8 @@ fn a_node_is_frozen_while_another_is_killed_and_no_invariant_is_violated() {
         thread::sleep(Duration::from_millis(freeze_ms / 2));
         run.set_frozen(frozen, false);
         run.wait_for_restart(&[victim]);
-        if started_at.elapsed() > run_duration(8) {
+        // Run each freeze at least once, however long the earlier ones take.
+        if round + 1 >= freezes_ms.len() && started_at.elapsed() > run_duration(8) {
             break;
         }
     }

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use trellis_testkit::{Client, Load, Roles, print_summary, process::Cluster, rounds};
+use trellis_testkit::{
+    Client, Load, Roles, assert_latency_below, print_summary, process::Cluster, rounds,
+};
 use trellis_types::{JobId, Priority, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
@@ -66,7 +68,7 @@ fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
     }
     let (_, longest) = print_summary("gap after kill -9 of the leader", &mut gaps);
     // The target is one second. The bound is looser because the machine may be busy with a build.
-    assert!(longest < Duration::from_secs(5), "{gaps:?}");
+    assert_latency_below(longest, Duration::from_secs(5));
 }
 
 /// Checks P1: no acknowledged job is lost when the processes of all nodes are killed at once.

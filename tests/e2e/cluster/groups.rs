@@ -8,6 +8,7 @@ use std::{
 use trellis_testkit::{
     Client, Roles,
     admin::{HttpResponse, http_request},
+    assert_latency_below,
     process::Cluster,
     wait_until,
 };
@@ -162,7 +163,7 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
         thread::sleep(Duration::from_millis(10));
     }
     println!("with the other group out of reach the longest put took {longest:?}");
-    assert!(longest < Duration::from_secs(1), "{longest:?}");
+    assert_latency_below(longest, Duration::from_secs(1));
     // A reserve that finds nothing in group 0 must not reply `TIMED_OUT`, because group 1 may have a job (design 17.5).
     let poll = Request::ReserveWithTimeout(trellis_types::Seconds(0));
     assert_eq!(

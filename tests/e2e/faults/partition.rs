@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use trellis_testkit::{
-    Load, Roles, network::NamespaceCluster, print_summary, process::trellis_binary, rounds,
+    Load, Roles, assert_latency_below, network::NamespaceCluster, print_summary,
+    process::trellis_binary, rounds,
 };
 
 /// Checks P4 for a machine that fails without closing its connections.
@@ -49,5 +50,5 @@ fn the_leader_is_partitioned_and_clients_of_other_nodes_only_see_a_pause() {
     }
     let (_, longest) = print_summary("gap after the leader fell silent", &mut gaps);
     // The target is a median of 2.5 s. The bound is looser because the machine may be busy with a build.
-    assert!(longest < Duration::from_secs(8), "{gaps:?}");
+    assert_latency_below(longest, Duration::from_secs(8));
 }

@@ -78,9 +78,12 @@ impl Client {
         }
     }
 
-    /// Returns whether any bytes arrive on the socket within `timeout`, and leaves them for [`Self::receive`]. Fails if
-    /// the server closes the connection.
+    /// Returns whether any bytes of a reply have been read already or arrive within `timeout`, and leaves them for
+    /// [`Self::receive`]. Fails if the server closes the connection.
     pub fn reply_arrives_within(&mut self, timeout: Duration) -> io::Result<bool> {
+        if !self.decoder.buffer_mut().is_empty() {
+            return Ok(true);
+        }
         self.stream.set_read_timeout(Some(timeout))?;
         let mut byte = [0];
         let peeked = self.stream.peek(&mut byte);
@@ -163,4 +166,24 @@ fn text(bytes: &Bytes) -> String {
 
 fn unexpected(request: &Request, reply: &Reply) -> io::Error {
     io::Error::other(format!("{request:?} was answered with {reply:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_reply_that_was_read_with_the_previous_one_has_arrived() -> io::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let mut client = Client::connect(listener.local_addr()?)?;
+        let (mut server, _) = listener.accept()?;
+        server.write_all(b"DELETED\r\nBURIED\r\n")?;
+        assert_eq!(client.receive()?, Reply::Deleted);
+        assert!(client.reply_arrives_within(Duration::from_secs(5))?);
+        assert_eq!(client.receive()?, Reply::Buried);
+        assert!(!client.reply_arrives_within(Duration::from_millis(1))?);
+        Ok(())
+    }
 }

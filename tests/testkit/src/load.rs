@@ -33,14 +33,17 @@ pub struct Ledger {
     pub errors: Vec<String>,
     /// When each put was acknowledged. [`Load::finish`] sorts the list.
     pub acknowledged_at: Vec<Instant>,
+    /// When the last producer stopped, or `None` before [`Load::finish`].
+    pub finished_at: Option<Instant>,
 }
 
 impl Ledger {
-    /// Returns the longest interval without an acknowledged put between `start` and the last acknowledgement.
+    /// Returns the longest interval without an acknowledged put between `start` and the end of the load.
     pub fn longest_gap_since(&self, start: Instant) -> Duration {
         let mut last = start;
         let mut gap = Duration::ZERO;
-        for at in self.acknowledged_at.iter().filter(|at| **at >= start) {
+        let times = self.acknowledged_at.iter().chain(&self.finished_at);
+        for at in times.filter(|at| **at >= start) {
             gap = gap.max(*at - last);
             last = *at;
         }
@@ -168,6 +171,7 @@ impl Load {
         for producer in self.producers {
             let _ = producer.join();
         }
+        lock(&self.ledger).finished_at = Some(Instant::now());
         self.stop_working.store(true, Ordering::Relaxed);
         for worker in self.workers {
             let _ = worker.join();
@@ -241,5 +245,18 @@ mod tests {
             ..Ledger::default()
         };
         assert_eq!(ledger.longest_gap_since(at(5)), Duration::from_millis(490));
+    }
+
+    #[test]
+    fn a_gap_after_the_last_put_counts() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let ledger = Ledger {
+            acknowledged_at: [0, 10].map(at).into(),
+            finished_at: Some(at(900)),
+            ..Ledger::default()
+        };
+        assert_eq!(ledger.longest_gap_since(at(5)), Duration::from_millis(890));
+        assert_eq!(ledger.longest_gap_since(at(20)), Duration::from_millis(880));
     }
 }

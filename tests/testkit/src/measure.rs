@@ -23,3 +23,15 @@ pub fn print_summary(label: &str, times: &mut [Duration]) -> (Duration, Duration
     );
     (median, longest)
 }
+
+/// Asserts that `measured` is below `bound`, but only if `TRELLIS_LATENCY_BOUNDS` is set. `make soak` sets it, because
+/// it runs an optimized server and one test at a time; elsewhere, latency reflects the machine's load.
+#[track_caller]
+pub fn assert_latency_below(measured: Duration, bound: Duration) {
+    if env::var_os("TRELLIS_LATENCY_BOUNDS").is_some() {
+        assert!(
+            measured < bound,
+            "took {measured:?}, but the bound is {bound:?}"
+        );
+    }
+}

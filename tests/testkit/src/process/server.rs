@@ -95,17 +95,15 @@ impl Server {
         self.signal(Signal::USR1)
     }
 
-    /// Pauses the process for `time` with SIGSTOP and SIGCONT, and blocks meanwhile.
+    /// Sends SIGSTOP, waits until the process has been stopped for `time`, and sends SIGCONT.
     pub fn stall(&self, time: Duration) -> io::Result<()> {
-        self.signal(Signal::STOP)?;
+        super::freeze(Pid::from_child(&self.child))?;
         thread::sleep(time);
         self.signal(Signal::CONT)
     }
 
     fn signal(&self, signal: Signal) -> io::Result<()> {
-        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
-        let pid = pid.ok_or_else(|| io::Error::other("no pid"))?;
-        Ok(kill_process(pid, signal)?)
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
     /// Kills the server and starts it again with the same port and data directory. `flags`, if given, replace its
