@@ -1,5 +1,8 @@
 //! Assembles WebSocket messages from a client's frames. It does no I/O.
 
+#[cfg(test)]
+mod differential;
+
 use std::io::Cursor;
 
 use axum::extract::ws::{CloseFrame, Message, Utf8Bytes};
