@@ -3,7 +3,7 @@
 const assert = require('node:assert/strict');
 const { createServer } = require('node:http');
 const { connect } = require('node:net');
-const { api, put } = require('./scene.js');
+const { api, put } = require('./clients.js');
 
 /** @typedef {import('playwright-core').Page} Page */
 /** @typedef {import('playwright-core').Locator} Locator */
@@ -11,12 +11,12 @@ const { api, put } = require('./scene.js');
 const MARKUP = '<img src=x onerror=alert(1)>';
 
 /**
- * @param {(name: string, story: (page: Page) => Promise<void>) => unknown} tell
+ * @param {(name: string, run: (page: Page) => Promise<void>) => unknown} browserTest
  * @param {string[]} nodes
  * @param {string} beanstalkd
  */
-function onCallStories(tell, nodes, beanstalkd) {
-  const ask = api(nodes[1]);
+function onCallTests(browserTest, nodes, beanstalkd) {
+  const callApi = api(nodes[1]);
 
   /** Opens the overview, and counts the clicks from there. @param {Page} page */
   async function overview(page) {
@@ -46,19 +46,19 @@ function onCallStories(tell, nodes, beanstalkd) {
   }
 
   /** @param {string} queue @param {object} message @returns {Promise<string>} */
-  const send = async (queue, message) => (await ask('POST', `/queues/${queue}/messages`, message)).messages[0].id;
+  const send = async (queue, message) => (await callApi('POST', `/queues/${queue}/messages`, message)).messages[0].id;
 
   /** Delivers one message, and acknowledges it unless there is an error. @param {string} queue @param {string} [error] */
   async function work(queue, error) {
     const [{ lease_id: lease }] = (await api(nodes[1], 'packer-1')('POST', `/queues/${queue}/pull`, { wait_s: 10 })).messages;
-    await ask('POST', `/queues/${queue}/settle`, error ? { fail: [{ lease_id: lease, error }] } : { ack: [lease] });
+    await callApi('POST', `/queues/${queue}/settle`, error ? { fail: [{ lease_id: lease, error }] } : { ack: [lease] });
   }
 
   const shows = (/** @type {Page} */ page, /** @type {string | RegExp} */ text) => page.getByText(text).first().waitFor();
   const step = (/** @type {Page} */ page, /** @type {RegExp} */ name) => page.getByRole('region', { name: 'Timeline' }).getByRole('row', { name }).waitFor();
 
-  tell('a finished order is found by body, label, key, error or ID in three clicks', async (page) => {
-    await ask('PUT', '/queues/a-orders', { history_s: 3_600, retry_delay_s: 0 });
+  browserTest('a finished order is found by body, label, key, error or ID in three clicks', async (page) => {
+    await callApi('PUT', '/queues/a-orders', { history_s: 3_600, retry_delay_s: 0 });
     const id = await send('a-orders', { body: { order: 4_711 }, key: 'acme', labels: { order: '4711' } });
     await work('a-orders', `out of stock ${MARKUP}`);
     await work('a-orders');
@@ -80,8 +80,8 @@ function onCallStories(tell, nodes, beanstalkd) {
     assert.equal(user.clicks, 1);
   });
 
-  tell('an empty search states what history covers, and a message without history is a gap', async (page) => {
-    await ask('PUT', '/queues/a-forgetful', {});
+  browserTest('an empty search states what history covers, and a message without history is a gap', async (page) => {
+    await callApi('PUT', '/queues/a-forgetful', {});
     const id = await send('a-forgetful', { body: 'order 17' });
     await page.goto(`${nodes[0]}/#/queues/a-forgetful/messages/${id}`);
     await step(page, /Sent/);
@@ -89,7 +89,7 @@ function onCallStories(tell, nodes, beanstalkd) {
     await shows(page, /history has a gap.*Its last known state is shown/);
     await (await overview(page)).search('a-forgetful', 'Body contains', 'order 17');
     await shows(page, /No matching messages. a-forgetful keeps no history/);
-    await ask('PATCH', '/queues/a-forgetful', { history_s: 3_600 });
+    await callApi('PATCH', '/queues/a-forgetful', { history_s: 3_600 });
     await page.keyboard.press('Enter');
     await shows(page, /No matching messages. History is complete since/);
     await (await overview(page)).enter(page.getByLabel('Message ID'), id);
@@ -99,8 +99,8 @@ function onCallStories(tell, nodes, beanstalkd) {
     await shows(page, /no message has had the ID/);
   });
 
-  tell('a search follows empty pages for a bounded time, and can be continued', async (page) => {
-    await ask('PUT', '/queues/a-haystack', { history_s: 3_600 });
+  browserTest('a search follows empty pages for a bounded time, and can be continued', async (page) => {
+    await callApi('PUT', '/queues/a-haystack', { history_s: 3_600 });
     const id = await send('a-haystack', { body: 'needle' });
     await page.clock.install();
     // The first three pages each report 100,000 examined records, and the third exceeds the search's time limit.
@@ -121,7 +121,7 @@ function onCallStories(tell, nodes, beanstalkd) {
     await page.getByRole('link', { name: id }).waitFor();
   });
 
-  tell('the responses of a webhook receiver are on the timeline', async (page) => {
+  browserTest('the responses of a webhook receiver are on the timeline', async (page) => {
     const statuses = [500, 422, 204];
     const receiver = createServer((request, response) => {
       const status = statuses.shift() ?? 204;
@@ -130,8 +130,8 @@ function onCallStories(tell, nodes, beanstalkd) {
     await new Promise((resolve) => receiver.listen(0, '127.0.0.1', () => resolve(undefined)));
     try {
       const { port } = /** @type {import('node:net').AddressInfo} */ (receiver.address());
-      await ask('PUT', '/queues/a-hooks', { history_s: 3_600, retry_delay_s: 0 });
-      await ask('PUT', '/queues/a-hooks/consumer', { kind: 'url', url: `http://127.0.0.1:${port}/` });
+      await callApi('PUT', '/queues/a-hooks', { history_s: 3_600, retry_delay_s: 0 });
+      await callApi('PUT', '/queues/a-hooks/consumer', { kind: 'url', url: `http://127.0.0.1:${port}/` });
       const id = await send('a-hooks', { body: { order: 4_711 } });
       const user = await overview(page);
       await user.search('a-hooks', 'Body contains', '4711');
@@ -146,8 +146,8 @@ function onCallStories(tell, nodes, beanstalkd) {
     }
   });
 
-  tell('a kept message is sent again once, even if the response is lost', async (page) => {
-    await ask('PUT', '/queues/a-resend', { history_s: 3_600 });
+  browserTest('a kept message is sent again once, even if the response is lost', async (page) => {
+    await callApi('PUT', '/queues/a-resend', { history_s: 3_600 });
     const id = await send('a-resend', { body: { order: 8 }, key: 'acme' });
     await work('a-resend');
     const user = await overview(page);
@@ -158,13 +158,13 @@ function onCallStories(tell, nodes, beanstalkd) {
     await shows(page, 'The request may have taken effect');
     await user.button('Send again');
     await shows(page, `Sent ${id} again as`);
-    const { messages } = await ask('GET', '/queues/a-resend/messages?state=ready');
+    const { messages } = await callApi('GET', '/queues/a-resend/messages?state=ready');
     assert.deepEqual(messages.map((/** @type {any} */ copy) => [copy.body, copy.key]), [[{ order: 8 }, 'acme']]);
     await page.getByRole('heading', { name: messages[0].id, exact: true }).waitFor();
   });
 
-  tell('a token that may not resend loses the button', async (page) => {
-    await ask('PUT', '/queues/a-viewer', { history_s: 3_600 });
+  browserTest('a token that may not resend loses the button', async (page) => {
+    await callApi('PUT', '/queues/a-viewer', { history_s: 3_600 });
     const id = await send('a-viewer', { body: 1 });
     await work('a-viewer');
     await page.addInitScript(() => sessionStorage.setItem('trellis-token', 'trl_1_viewer'));
@@ -181,8 +181,8 @@ function onCallStories(tell, nodes, beanstalkd) {
     await page.unrouteAll({ behavior: 'ignoreErrors' });
   });
 
-  tell('the host that holds a message is named, for plain tubes too', async (page) => {
-    await ask('PUT', '/queues/a-held', {});
+  browserTest('the host that holds a message is named, for plain tubes too', async (page) => {
+    await callApi('PUT', '/queues/a-held', {});
     const id = await send('a-held', { body: { order: 4_711 } });
     await api(nodes[1], '<b>mailer-7</b>')('POST', '/queues/a-held/pull', { timeout_s: 600 });
     const [host, port] = beanstalkd.split(':');
@@ -209,8 +209,8 @@ function onCallStories(tell, nodes, beanstalkd) {
     }
   });
 
-  tell('wait and run percentiles are one click away, and a dash until they are measured', async (page) => {
-    await ask('PUT', '/queues/a-timed', {});
+  browserTest('wait and run percentiles are one click away, and a dash until they are measured', async (page) => {
+    await callApi('PUT', '/queues/a-timed', {});
     const user = await overview(page);
     await user.link('a-timed');
     await page.locator('.tile', { hasText: '–p95 wait' }).waitFor();
@@ -222,8 +222,8 @@ function onCallStories(tell, nodes, beanstalkd) {
     assert.equal(user.clicks, 1);
   });
 
-  tell('history is turned on at once, but reduced or turned off only after a confirmation', async (page) => {
-    await ask('PUT', '/queues/a-kept', {});
+  browserTest('history is turned on at once, but reduced or turned off only after a confirmation', async (page) => {
+    await callApi('PUT', '/queues/a-kept', {});
     const button = (/** @type {string} */ name) => page.getByRole('button', { name, exact: true });
     /** @type {unknown[]} */
     const patches = [];
@@ -245,8 +245,8 @@ function onCallStories(tell, nodes, beanstalkd) {
     await change('Maximum history size', '1000000', /deletes the oldest records beyond 1 MB/);
     await change('Keep history for', '', /Turning history off deletes all records/);
     assert.deepEqual(patches, [{ max_retries: 9 }, { history_s: 7_200 }, { history_s: 3_600 }, { history_bytes: 1_000_000 }, { history_s: null }]);
-    assert.equal((await ask('GET', '/queues/a-kept')).settings.history_s, undefined);
+    assert.equal((await callApi('GET', '/queues/a-kept')).settings.history_s, undefined);
   });
 }
 
-module.exports = { onCallStories };
+module.exports = { onCallTests };

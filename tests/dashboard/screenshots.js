@@ -12,12 +12,12 @@ const { startTraffic } = require('./traffic.js');
 /** How long the overview collects samples for its sparklines. */
 const WARM_UP_MS = 60_000;
 
-/** @param {string} url @param {string} folder @param {string} retried The ID of a webhook message with several attempts. */
-async function photograph(url, folder, retried) {
+/** @param {string} url @param {string} directory @param {string} retried The ID of a webhook message with several attempts. */
+async function takeScreenshots(url, directory, retried) {
   const browser = await open();
   try {
     const page = await browser.newPage({ viewport: { width: 1180, height: 760 }, deviceScaleFactor: 1 });
-    const save = (/** @type {string} */ name) => page.screenshot({ path: join(folder, `${name}.png`) });
+    const save = (/** @type {string} */ name) => page.screenshot({ path: join(directory, `${name}.png`) });
     await page.goto(`${url}/#/queues`);
     await page.waitForTimeout(WARM_UP_MS);
     await save('dashboard');
@@ -33,27 +33,27 @@ async function photograph(url, folder, retried) {
   }
 }
 
-/** @param {string} trellis @param {string} folder @param {number} port */
-async function main(trellis, folder, port) {
+/** @param {string} trellis @param {string} directory @param {number} port */
+async function main(trellis, directory, port) {
   const data = mkdtempSync(join(tmpdir(), 'trellis-'));
   const args = ['local', '--data-dir', data, '--base-port', String(port), '--set', 'push_allow=127.0.0.0/8'];
   const cluster = spawn(trellis, args, { stdio: ['ignore', 'pipe', 'pipe'] });
   const ended = new Promise((resolve) => cluster.on('exit', resolve));
   try {
     await new Promise((resolve, reject) => {
-      let said = '';
+      let output = '';
       const hear = (/** @type {Buffer} */ text) => {
-        said += text;
-        if (said.includes('cluster ready')) resolve(undefined);
+        output += text;
+        if (output.includes('cluster ready')) resolve(undefined);
       };
       cluster.stdout.on('data', hear);
       cluster.stderr.on('data', hear);
-      void ended.then(() => reject(new Error(`there is no cluster:\n${said}`)));
+      void ended.then(() => reject(new Error(`the cluster did not start:\n${output}`)));
     });
     const url = `http://127.0.0.1:${port + 3}`;
     const traffic = await startTraffic(url, `127.0.0.1:${port}`);
     try {
-      await photograph(url, folder, traffic.retried);
+      await takeScreenshots(url, directory, traffic.retried);
     } finally {
       await traffic.stop();
     }
@@ -64,8 +64,8 @@ async function main(trellis, folder, port) {
   }
 }
 
-const [trellis, folder, port = '11300'] = process.argv.slice(2);
-main(trellis, folder, Number(port)).catch((error) => {
+const [trellis, directory, port = '11300'] = process.argv.slice(2);
+main(trellis, directory, Number(port)).catch((error) => {
   console.error(error);
   process.exitCode = 1;
 });

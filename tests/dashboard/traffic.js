@@ -3,7 +3,7 @@
 const { createServer } = require('node:http');
 const { connect } = require('node:net');
 const { setTimeout: sleep } = require('node:timers/promises');
-const { api, put, talk } = require('./scene.js');
+const { api, put, sendCommands } = require('./clients.js');
 
 const CUSTOMERS = ['acme', 'globex', 'initech', 'umbrella'];
 
@@ -64,12 +64,12 @@ function startExporter(address) {
  * @param {string} beanstalkd
  */
 async function startTraffic(url, beanstalkd) {
-  const ask = api(url);
-  for (const [name, settings] of Object.entries(QUEUES)) await ask('PUT', `/queues/${name}`, settings);
+  const callApi = api(url);
+  for (const [name, settings] of Object.entries(QUEUES)) await callApi('PUT', `/queues/${name}`, settings);
   const receiver = await startReceiver();
   const { port } = /** @type {import('node:net').AddressInfo} */ (receiver.address());
-  await ask('PUT', '/queues/order-webhooks/consumer', { kind: 'url', url: `http://127.0.0.1:${port}/orders` });
-  const retried = (await ask('POST', '/queues/order-webhooks/messages', paid(4_711))).messages[0].id;
+  await callApi('PUT', '/queues/order-webhooks/consumer', { kind: 'url', url: `http://127.0.0.1:${port}/orders` });
+  const retried = (await callApi('POST', '/queues/order-webhooks/messages', paid(4_711))).messages[0].id;
   const exporter = startExporter(beanstalkd);
 
   let isRunning = true;
@@ -81,7 +81,7 @@ async function startTraffic(url, beanstalkd) {
     let next = 4_712;
     return repeat(async () => {
       const messages = Array.from({ length: Math.ceil(Math.random() * 2 * perSecond) }, () => make(next++));
-      await Promise.all([ask('POST', `/queues/${queue}/messages`, { messages }), sleep(1_000)]);
+      await Promise.all([callApi('POST', `/queues/${queue}/messages`, { messages }), sleep(1_000)]);
     });
   };
   /** @type {(queue: string, name: string, max: number, ms: number, errorOf?: (body: any) => string | undefined) => Promise<void>} */
@@ -96,7 +96,7 @@ async function startTraffic(url, beanstalkd) {
         if (error) fail.push({ lease_id: lease, error });
         else ack.push(lease);
       }
-      await ask('POST', `/queues/${queue}/settle`, { ack, fail });
+      await callApi('POST', `/queues/${queue}/settle`, { ack, fail });
     });
   const all = Promise.all([
     produce('emails', 8, email),
@@ -105,7 +105,7 @@ async function startTraffic(url, beanstalkd) {
     produce('thumbnails', 6, (n) => ({ body: { image: `uploads/${n}.jpg`, width: 320 } })),
     ...[1, 2, 3, 4].map((n) => work('emails', `mailer-${n}`, 5, 700, emailError)),
     ...[1, 2, 3].map((n) => work('thumbnails', `resizer-${n}`, 4, 1_300)),
-    repeat(async () => void (await Promise.all([talk(beanstalkd, `use exports\r\n${put('orders.csv')}`, 2), sleep(3_000)]))),
+    repeat(async () => void (await Promise.all([sendCommands(beanstalkd, `use exports\r\n${put('orders.csv')}`, 2), sleep(3_000)]))),
   ]);
   const stop = async () => {
     isRunning = false;

@@ -96,7 +96,7 @@ impl FilledCluster {
     /// Kills the node and waits until its admin port stops responding. `trellis local` restarts it after three seconds.
     fn kill(&self, node: u16) {
         self.cluster.kill(node).expect("the node was running");
-        wait_until_within(TIMEOUT, "end of the process", || {
+        wait_until_within(TIMEOUT, "the process to exit", || {
             match status(self.cluster.admin_address(node)) {
                 Err(_) => Ok(()),
                 Ok(state) => Err(state.to_string()),
@@ -118,7 +118,7 @@ impl FilledCluster {
     /// Takes a snapshot on every node, so that the state and snapshot directories contain files.
     fn take_snapshots(&self) {
         for node in 0..3 {
-            wait_until_within(TIMEOUT, "snapshot", || {
+            wait_until_within(TIMEOUT, "a snapshot", || {
                 let before =
                     status(self.cluster.admin_address(node)).map_err(|error| error.to_string())?;
                 self.trellis(&["snapshot", "--addr", &self.url(node)]);
@@ -156,7 +156,7 @@ impl FilledCluster {
 
     /// Repeats [`Self::check_jobs`] until the node is available, for example after an election.
     fn wait_for_jobs(&self, node: u16) {
-        wait_until_within(TIMEOUT, "jobs that stay", || {
+        wait_until_within(TIMEOUT, "the long-lived jobs to be readable", || {
             self.check_jobs(node).map_err(|error| error.to_string())
         });
     }
@@ -187,7 +187,7 @@ impl FilledCluster {
 
     /// Waits until all three nodes are voters, serve clients and report the same digest.
     fn wait_until_healthy(&self) {
-        wait_until_within(TIMEOUT, "peace", || {
+        wait_until_within(TIMEOUT, "a healthy cluster", || {
             let mut statuses = Vec::new();
             for node in 0..3 {
                 statuses.push(
@@ -220,7 +220,7 @@ impl FilledCluster {
     /// directory.
     fn rebuild(&self, node: u16, online: bool) {
         let (dir, url) = (self.data_dir(node), self.url(node));
-        wait_until_within(TIMEOUT, "rebuilding", || {
+        wait_until_within(TIMEOUT, "the rebuild to start", || {
             let output = match online {
                 true => self.trellis(&["rebuild", "--addr", &url]),
                 false => self.trellis(&["rebuild", "--data-dir", &dir.to_string_lossy()]),
@@ -352,22 +352,26 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
             path.display()
         );
 
-        let failure = wait_until_within(TIMEOUT, "verdict", || {
-            if let Some(reason) = filled.failure_reason(victim, log_offset) {
-                return Ok(Some(reason));
-            }
-            if !filled.is_ready(victim) {
-                return Err(format!(
-                    "{:?}",
-                    status(filled.cluster.admin_address(victim))
-                ));
-            }
-            // The node is serving, so it must either return every job intact or detect the damage when it reads one.
-            match filled.check_jobs(victim) {
-                Ok(()) => Ok(None),
-                Err(error) => Err(error.to_string()),
-            }
-        });
+        let failure = wait_until_within(
+            TIMEOUT,
+            "the node to detect the damage or serve intact jobs",
+            || {
+                if let Some(reason) = filled.failure_reason(victim, log_offset) {
+                    return Ok(Some(reason));
+                }
+                if !filled.is_ready(victim) {
+                    return Err(format!(
+                        "{:?}",
+                        status(filled.cluster.admin_address(victim))
+                    ));
+                }
+                // The node is serving, so it must either return every job intact or detect the damage when it reads one.
+                match filled.check_jobs(victim) {
+                    Ok(()) => Ok(None),
+                    Err(error) => Err(error.to_string()),
+                }
+            },
+        );
         load.wait_for_puts(50);
         let ledger = load.finish();
         ledger.assert_no_error();
@@ -388,7 +392,7 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
             }
             Some(reason) => {
                 rebuilt += 1;
-                println!("  out: {reason}");
+                println!("  quarantined: {reason}");
                 let online =
                     status(filled.cluster.admin_address(victim)).is_ok() && random.random();
                 filled.rebuild(victim, online);
@@ -403,7 +407,7 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
         filled.take_snapshots();
     }
     println!(
-        "{count} bits flipped: {harmless} harmless or repaired, {rebuilt} out and rebuilt, none silently wrong"
+        "{count} bits flipped: {harmless} harmless or repaired, {rebuilt} quarantined and rebuilt, none silently wrong"
     );
     let version = filled.trellis(&["--version"]).stdout;
     record_result(&json!({
@@ -448,26 +452,28 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
     let old_id = node_id(&filled, victim);
     filled.cluster.kill(victim).expect("the node was running");
     // Retry, because the kernel releases the directory's lock only when the last thread of the process has exited.
-    let job = wait_until_within(TIMEOUT, "folder that nobody has", || {
+    let job = wait_until_within(TIMEOUT, "the data directory to be unlocked", || {
         corrupt_job_priority(&filled.data_dir(victim)).map_err(|error| error.to_string())
     });
-    println!("node {victim}: job {job} is more urgent now, with good checksums");
+    println!("node {victim}: changed the priority of job {job}, with valid checksums");
 
     let quarantine_reason = |state: &Value| state["quarantined"].as_str().map(str::to_owned);
     let quarantined = || {
         let state = status(filled.cluster.admin_address(victim)).map_err(|err| err.to_string())?;
         quarantine_reason(&state).ok_or_else(|| state.to_string())
     };
-    let reason = wait_until_within(TIMEOUT, "quarantine", quarantined);
-    println!("  out: {reason}");
+    let reason = wait_until_within(TIMEOUT, "the quarantine", quarantined);
+    println!("  quarantined: {reason}");
     assert!(reason.contains("which a majority confirms"), "{reason}");
     assert!(get(filled.cluster.admin_address(victim), "/readyz").is_err());
-    wait_until_within(TIMEOUT, "closed doors", || {
-        match Client::connect(filled.cluster.address(victim)) {
+    wait_until_within(
+        TIMEOUT,
+        "the client port to close",
+        || match Client::connect(filled.cluster.address(victim)) {
             Err(_) => Ok(()),
-            Ok(_) => Err("a client is let in".to_owned()),
-        }
-    });
+            Ok(_) => Err("the node accepts clients".to_owned()),
+        },
+    );
     let metrics = get(filled.cluster.admin_address(victim), "/metrics").expect("metrics");
     assert!(metrics.contains("trellis_quarantined 1"), "{metrics}");
     assert!(
@@ -482,7 +488,7 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
     // The quarantine survives a restart, and leadership cannot be transferred to the node.
     filled.kill(victim);
     assert_eq!(
-        wait_until_within(TIMEOUT, "quarantine", quarantined),
+        wait_until_within(TIMEOUT, "the quarantine", quarantined),
         reason
     );
     let others: Vec<_> = (0..3).filter(|node| *node != victim).collect();
@@ -527,7 +533,7 @@ fn a_quarantined_node_keeps_running_while_it_is_rebuilt() {
     };
     println!(
         "  out: {}",
-        wait_until_within(TIMEOUT, "quarantine", quarantined)
+        wait_until_within(TIMEOUT, "the quarantine", quarantined)
     );
     let pid = filled.cluster.pid(victim).expect("the node is running");
 

@@ -39,7 +39,7 @@ fn two_of_three_freeze_for_twenty_seconds() {
     waiter.send(&Request::Reserve).expect("sent");
     let mut reader = Client::connect(address).expect("a client");
     let mut in_doubt_producer = Client::for_tube(address, &tube("doubtful")).expect("a client");
-    wait_until("worker that waits", || {
+    wait_until("a waiting worker", || {
         let fields = reader.statistics(&Request::StatsTube(tube("quiet")))?;
         match fields["current-waiting"].as_str() {
             "1" => Ok(()),
@@ -63,7 +63,7 @@ fn two_of_three_freeze_for_twenty_seconds() {
     // commands reach no leader.
     thread::sleep(Duration::from_millis(2300).saturating_sub(started_at.elapsed()));
     let admin = cluster.admin_address(roles.followers[0]);
-    wait_until("node that knows no leader", || {
+    wait_until("the node to lose its leader", || {
         let fields = status(admin)?;
         match fields["leader"].is_null() {
             true => Ok(()),
@@ -102,7 +102,7 @@ fn two_of_three_freeze_for_twenty_seconds() {
         started_at.elapsed()
     );
     wait_until(
-        "refusal by a node that is fenced",
+        "the fenced node to refuse connections",
         || match TcpStream::connect(address) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
             other => Err(other),
@@ -119,13 +119,13 @@ fn two_of_three_freeze_for_twenty_seconds() {
         cluster.thaw(node).expect("it exists");
     }
     for node in 0..3 {
-        wait_until("node that serves", || {
+        wait_until("the node to serve clients", || {
             let mut client = Client::for_tube(cluster.address(node), &tube("after"))?;
             client.put("again", 0)
         });
     }
     println!(
-        "all serve again {:.1?} after the thaw",
+        "all nodes serve again {:.1?} after SIGCONT",
         started_at.elapsed() - Duration::from_secs(20)
     );
     let mut observer = Client::for_tube(address, &tube("doubtful")).expect("a client");
@@ -133,7 +133,7 @@ fn two_of_three_freeze_for_twenty_seconds() {
         .statistics(&Request::StatsTube(tube("doubtful")))
         .expect("statistics");
     println!(
-        "puts of unknown fate that happened: {}",
+        "puts with an unknown outcome that were applied: {}",
         fields["total-jobs"]
     );
     assert!(
@@ -153,7 +153,7 @@ fn two_of_three_freeze_for_twenty_seconds() {
     assert_eq!(
         worker.reserve(0).expect("a reserve"),
         None,
-        "a put that was refused is not there"
+        "a refused put must not create a job"
     );
 }
 
@@ -236,14 +236,14 @@ fn a_million_jobs_survive_a_restart() {
     );
     for (node, (after, before)) in memory(&cluster).into_iter().zip(before).enumerate() {
         println!(
-            "node {node}: {} bytes of memory a job",
+            "node {node}: {} bytes of memory per job",
             after.saturating_sub(before) / JOBS as u64
         );
     }
 
     let started_at = Instant::now();
     cluster.kill_all_and_restart().expect("the nodes restart");
-    println!("the cluster says ready after {:.1?}", started_at.elapsed());
+    println!("the cluster is ready after {:.1?}", started_at.elapsed());
     for node in 0..3 {
         let mut client = Client::for_tube(cluster.address(node), &tube("many")).expect("a client");
         let stats = client
@@ -256,7 +256,7 @@ fn a_million_jobs_survive_a_restart() {
             "{first:?}"
         );
     }
-    println!("all three have served after {:.1?}", started_at.elapsed());
+    println!("all three nodes serve after {:.1?}", started_at.elapsed());
     for (node, after) in memory(&cluster).into_iter().enumerate() {
         println!(
             "node {node}: {} MiB of memory after the restart",

@@ -92,7 +92,7 @@ fn revoking_a_token_ends_its_waiting_pulls_and_sockets_in_any_group() {
         thread::scope(|scope| {
             let pull =
                 scope.spawn(|| post(client, &bearer, "/queues/q/pull", &json!({"wait_s": 60})));
-            wait_until("the pull", || {
+            wait_until("the pull to block", || {
                 let queue = admin.expect_ok("GET", "/queues/q", Value::Null);
                 (queue["waiting"] == 1).then_some(()).ok_or(queue)
             });
@@ -149,13 +149,15 @@ fn a_settlement_whose_token_cannot_be_checked_costs_no_attempt() {
     // The start of the outage counts as a cluster fault, which excuses a timeout. Wait until a timeout counts again and
     // drops the message.
     client.expect_ok("POST", "/queues/far/messages", json!({"body": 1}));
-    wait_until("timeout that counts", || pull().as_null().ok_or("excused"));
+    wait_until("a timeout that counts as a failure", || {
+        pull().as_null().ok_or("the timeout was not counted")
+    });
 
     client.expect_ok("POST", "/queues/far/messages", json!({"body": 2}));
     let pulled = client.expect_ok("POST", "/queues/far/pull", json!({"timeout_s": 6}));
     let ack = json!({"ack": [pulled["messages"][0]["lease_id"]]});
     assert_eq!(post(client, &bearer, "/queues/far/settle", &ack).0, 503);
-    wait_until("second delivery", || {
+    wait_until("the second delivery", || {
         (pull()["body"] == 2).then_some(()).ok_or("none")
     });
 }

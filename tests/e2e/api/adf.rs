@@ -285,7 +285,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     // Drop the socket without a close frame, as a crashed process would.
     drop(lost_worker);
     let mut worker = Socket::open(adf_address(&nodes, other), FrameFormat::Json);
-    wait_until("return of all that it had", || {
+    wait_until("the client's messages to be released", || {
         let count = worker.request("count", "c", queue, "").count;
         (count == Some(301)).then_some(()).ok_or(count)
     });
@@ -324,10 +324,13 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     nodes.start_node(leader);
     nodes.wait_until_ready();
     nodes.kill(other);
-    wait_until("return of what the dead node's client had", || {
-        let reply = sender.request("count", "c", queue, "");
-        (reply.count == Some(3)).then_some(()).ok_or(reply.count)
-    });
+    wait_until(
+        "the messages of the dead node's client to be released",
+        || {
+            let reply = sender.request("count", "c", queue, "");
+            (reply.count == Some(3)).then_some(()).ok_or(reply.count)
+        },
+    );
     for number in &numbers[..3] {
         assert_eq!(sender.pull(number, queue).0, *number);
     }
@@ -379,7 +382,7 @@ fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
     let empty = pull(FrameFormat::Binary, "c");
     assert_eq!(empty.result, "the queue q is empty");
     // The earlier pull times out after three seconds (`adf_timeout_s`).
-    let redelivered = wait_until("the message once more", || {
+    let redelivered = wait_until("the message to be redelivered", || {
         let reply = pull(FrameFormat::Binary, "c");
         match reply.result.as_str() {
             "ok" => Ok(reply),

@@ -83,7 +83,7 @@ fn any_node_serves_the_queues_of_all_groups() {
     check_etags_and_idempotency_keys(client_at(1));
     let checks: [(&str, Check); 9] = [
         ("waiting", check_long_polls),
-        ("long answers", check_large_responses),
+        ("long responses", check_large_responses),
         ("mistakes", check_errors),
         ("rights", check_permissions),
         ("lists", check_merged_lists),
@@ -135,7 +135,7 @@ fn check_etags_and_idempotency_keys(client: User<'_>) {
 
 fn check_long_polls(cluster: &Cluster) {
     let wait_for_waiters = |expected: i64| {
-        wait_until("a number of waiting workers", || {
+        wait_until("the expected number of waiting workers", || {
             let queue = user(cluster, 4).expect_ok("GET", "/queues/b.mail", Value::Null);
             (queue["waiting"] == expected).then_some(()).ok_or(queue)
         });
@@ -340,7 +340,7 @@ fn check_merged_lists(cluster: &Cluster) {
     }
     assert_eq!(totals[0], totals[1]);
     // Message ages must grow in both groups, although the cluster is idle.
-    wait_until("what waits to grow older", || {
+    wait_until("the ready messages to age", || {
         let list = user(cluster, 1).expect_ok("GET", "/queues?sort=oldest&limit=2", Value::Null);
         let age = |index: usize| list["queues"][index]["oldest_age_s"].as_u64();
         (age(0) >= Some(2) && age(1) >= Some(2))
@@ -447,7 +447,7 @@ fn check_websocket_worker(cluster: &Cluster) {
     worker
         .send(Message::text(done))
         .expect("the socket is open");
-    wait_until("both to be done", || {
+    wait_until("both messages to be done", || {
         let done = |queue| {
             let stats = client.expect_ok("GET", &format!("/queues/{queue}/stats"), Value::Null);
             (stats["backlog"].clone(), stats["totals"]["done"].clone())
@@ -475,7 +475,7 @@ fn check_tokens_and_schedules(cluster: &Cluster) {
     }
     user(cluster, 5).expect_ok("DELETE", &format!("/tokens/{id}"), Value::Null);
     let started_at = Instant::now();
-    wait_until("a deleted token to be dead", || {
+    wait_until("the deleted token to be rejected", || {
         let found: Vec<_> = (0..6).map(|node| status_with_token(node, "mail")).collect();
         (found == [401; 6]).then_some(()).ok_or(found)
     });
@@ -597,7 +597,7 @@ fn check_loss_of_a_group(cluster: &Cluster) {
     };
     // Group 1 tolerates the loss of one node, even if requests were being forwarded to that node.
     cluster.kill(3).expect("killed");
-    wait_until("a leader without it", || match send("b.mail") {
+    wait_until("the group to elect a new leader", || match send("b.mail") {
         (200, _) => Ok(()),
         other => Err(other),
     });
@@ -613,7 +613,7 @@ fn check_loss_of_a_group(cluster: &Cluster) {
     );
     assert_eq!(status, 503, "{response}");
     assert!(started_at.elapsed().as_secs() < 30);
-    wait_until("a clear word", || {
+    wait_until("a definite error", || {
         match client.request("GET", "/queues/b.mail", &Value::Null) {
             (503, response) if response["code"] == "no_majority" => Ok(()),
             other => Err(other),

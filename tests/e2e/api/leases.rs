@@ -218,7 +218,7 @@ fn kill_nodes_until(cluster: &Cluster, should_stop: &AtomicBool, seed: u64) -> u
         let node = random.random_range(0..cluster.nodes());
         cluster.kill(node).expect("it runs");
         killed += 1;
-        wait_until("all nodes", || {
+        wait_until("all nodes to be ready", || {
             let all = (0..cluster.nodes()).map(|node| get(cluster.admin_address(node), "/readyz"));
             all.collect::<io::Result<Vec<_>>>()
                 .map_err(|error| error.to_string())
@@ -286,7 +286,7 @@ fn each_message_is_done_once_while_nodes_die() {
         outcome
             .into_iter()
             .for_each(|outcome| outcome.expect("a worker"));
-        killed.expect("nodes came back")
+        killed.expect("the nodes restart")
     });
     println!(
         "{messages} messages, {killed} nodes killed, {:.1} s",
@@ -309,7 +309,7 @@ fn each_message_is_done_once_while_nodes_die() {
         "",
         TIMEOUT,
     );
-    let stats: Value = serde_json::from_str(&stats.expect("an answer").body).expect("JSON");
+    let stats: Value = serde_json::from_str(&stats.expect("a response").body).expect("JSON");
     let totals = &stats["totals"];
     assert_eq!(
         (&totals["sent"], &totals["done"], &stats["backlog"]),

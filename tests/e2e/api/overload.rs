@@ -75,7 +75,7 @@ fn producers_and_stalled_workers_neither_exhaust_memory_nor_block_another_queue(
         .map(|_| post(&cluster, "/queues/busy/pull", r#"{"max": 100}"#))
         .collect();
     let client = user(&cluster, 0);
-    wait_until("the pulls", || {
+    wait_until("messages in flight", || {
         let queue = client.expect_ok("GET", "/queues/busy", Value::Null);
         (queue["in_flight"] != 0).then_some(()).ok_or(queue)
     });
@@ -163,7 +163,7 @@ fn oversized_headers_are_refused_and_counted() {
     let status = status_line(&stream);
     assert!(status.contains("431"), "{status}");
     drop(stream);
-    wait_until("the count", || {
+    wait_until("the overload metric", || {
         let metrics = get(cluster.admin_address(0), "/metrics").expect("metrics");
         let line = "trellis_api_overloads_total{reason=\"headers\"} 1";
         metrics.contains(line).then_some(()).ok_or(metrics)

@@ -136,7 +136,7 @@ fn a_retried_request_takes_effect_once_across_a_failover() {
     );
     cluster.kill(roles.leader).expect("it exists");
     let repeat = |method, path: &str, body: &Value| {
-        wait_until("an answer", || {
+        wait_until("a response", || {
             match client.request_with_headers(method, path, &key, body) {
                 (200, result) => Ok(result),
                 (status, result) => Err((status, result)),
@@ -646,7 +646,7 @@ fn a_long_poll_is_canceled_when_its_client_disconnects() {
     let client = user(&cluster, 0);
     client.expect_ok("PUT", "/queues/q", json!({}));
     let wait_for_waiters = |expected: i64| {
-        wait_until("a number of waiting workers", || {
+        wait_until("the expected number of waiting workers", || {
             let queue = client.expect_ok("GET", "/queues/q", Value::Null);
             (queue["waiting"] == expected).then_some(()).ok_or(queue)
         });
@@ -699,7 +699,7 @@ fn a_deletion_finishes_although_its_client_disconnects() {
     });
     drop(abandoned);
 
-    wait_until("the end of the queue", || {
+    wait_until("the queue to be deleted", || {
         let queue = queue();
         (queue["code"] == "queue_not_found")
             .then_some(())

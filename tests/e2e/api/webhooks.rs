@@ -132,7 +132,7 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
     let secret = created["secret"].as_str().expect("a secret").to_owned();
 
     send(&cluster, follower, "hooks", messages);
-    wait_until("beginning", || {
+    wait_until("the first deliveries", || {
         let received = receiver.deliveries().len();
         (received > messages / 10).then_some(()).ok_or(received)
     });
@@ -144,7 +144,10 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
             break counts;
         }
         let limit = Duration::from_secs(60 + messages as u64 / 50);
-        assert!(started_at.elapsed() < limit, "not all arrived: {counts}");
+        assert!(
+            started_at.elapsed() < limit,
+            "some messages were not delivered: {counts}"
+        );
         thread::sleep(Duration::from_millis(50));
     };
     let received = receiver.deliveries();
@@ -163,7 +166,7 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
             .or_default()
             .push(attempt);
     }
-    assert_eq!(attempts.len(), messages, "each has one id");
+    assert_eq!(attempts.len(), messages, "each message has one ID");
     for (id, mut attempts) in attempts {
         let count = attempts.len();
         attempts.sort_unstable();
@@ -199,7 +202,7 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
         &consumer,
     );
     send(&cluster, follower, "no", 2);
-    let stopped = wait_until("end of deliveries", || {
+    let stopped = wait_until("deliveries to stop", || {
         let queue = expect_ok(&cluster, follower, "GET", "/v1/queues/no", &Value::Null);
         match queue["consumer"]["stopped"].is_string() {
             true => Ok(queue),
@@ -215,7 +218,7 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
         &Value::Null,
     );
     let error = dead["messages"][0]["error"].as_str().expect("an error");
-    assert_eq!(error, "HTTP 422: what the receiver says");
+    assert_eq!(error, "HTTP 422: response from the receiver");
 }
 
 #[test]
@@ -262,7 +265,7 @@ fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
     send(&cluster, 0, "good", 500);
     // Wait in steps, so that the timeout checks progress rather than speed.
     for expected in (50..=500).step_by(50) {
-        wait_until("more good ones", || {
+        wait_until("more deliveries to the healthy receiver", || {
             let counts_so_far = totals(&cluster, 0, "good");
             (counts_so_far["done"].as_u64() >= Some(expected))
                 .then_some(())
@@ -270,7 +273,7 @@ fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
         });
     }
     println!(
-        "500 deliveries beside {} that hang: {:?}",
+        "500 deliveries while {} hang: {:?}",
         hanging_queues * 10,
         started_at.elapsed()
     );
@@ -287,7 +290,7 @@ fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
     let new = rotated["secret"].as_str().expect("a secret");
     assert_ne!(old, new);
     let before = healthy_receiver.deliveries().len();
-    let last = wait_until("delivery with both", || {
+    let last = wait_until("a delivery with both signatures", || {
         send(&cluster, 0, "good", 1);
         let received = healthy_receiver.deliveries();
         let last = received
@@ -427,7 +430,7 @@ fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
     let consumer = json!({"kind": "url", "url": receiver.url(), "concurrency": 1});
     expect_ok(&cluster, 0, "PUT", "/v1/queues/hooks/consumer", &consumer);
     let queue = || expect_ok(&cluster, 0, "GET", "/v1/queues/hooks", &Value::Null);
-    wait_until("receiver that is left alone", || {
+    wait_until("the circuit breaker to open", || {
         let queue = queue();
         // Also wait for the delivery that was in flight when the breaker opened.
         let is_breaker_open = queue["consumer"]["rests_s"].is_u64() && queue["in_flight"] == 0;
@@ -435,17 +438,17 @@ fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
     });
     is_down.store(false, Ordering::Relaxed);
     let before = receiver.deliveries().len();
-    wait_until("trial with each of the two", || {
+    wait_until("a probe with each of the two messages", || {
         let received = receiver.deliveries().split_off(before);
         let has = |body: &[u8]| received.iter().any(|delivery| delivery.body == body);
         (has(b"0") && has(b"1")).then_some(()).ok_or(received)
     });
-    wait_until("end of all others", || {
+    wait_until("all other messages to be done", || {
         let counts = totals(&cluster, 0, "hooks");
         (counts["done"] == 8).then_some(()).ok_or(counts)
     });
     // Now that other messages have succeeded, the failures of the poison messages count against them.
-    wait_until("death of one that he can't take", || {
+    wait_until("a dead letter", || {
         let queue = queue();
         (queue["buried"].as_u64() >= Some(1))
             .then_some(())
@@ -549,7 +552,11 @@ fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
         .map(|message| message["body"].as_u64().expect("a number"))
         .collect();
     bodies.sort_unstable();
-    assert_eq!(bodies, (0..count).collect::<Vec<u64>>(), "each once");
+    assert_eq!(
+        bodies,
+        (0..count).collect::<Vec<u64>>(),
+        "each message arrives once"
+    );
 }
 
 /// A restore drill must not send webhooks to production receivers.
@@ -574,7 +581,7 @@ fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
     let created = call("PUT", "/v1/schedules/wishes", &yearly);
     assert!(created["secret"].is_string(), "{created}");
     call("POST", "/v1/schedules/wishes/run", &Value::Null);
-    wait_until("wish", || {
+    wait_until("the scheduled message", || {
         let received = receiver.deliveries();
         let first = received.first().map(|first| first.body.clone());
         first
@@ -619,7 +626,7 @@ fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
         call("GET", "/v1/outgoing", &Value::Null)["state"],
         "restored"
     );
-    wait_until("ready message", || {
+    wait_until("a ready message", || {
         let queue = call("GET", "/v1/queues/schedule%2Fwishes", &Value::Null);
         (queue["ready"] == 1).then_some(()).ok_or(queue)
     });
@@ -628,7 +635,7 @@ fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
         call("POST", "/v1/outgoing/resume", &json!({}))["state"],
         "on"
     );
-    wait_until("delivery", || {
+    wait_until("a delivery", || {
         let received = receiver.deliveries().len();
         (received > before).then_some(()).ok_or(received)
     });

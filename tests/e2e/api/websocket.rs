@@ -183,7 +183,7 @@ fn a_worker_receives_batches_from_several_queues_and_settles_each_message() {
         worker.send_frame(&json!({ "batch": batch }));
     }
     assert_eq!(reports, Some(2), "both messages arrive in one batch");
-    wait_until("the end of all", || {
+    wait_until("all messages to finish", || {
         let totals = totals(&cluster, "mail");
         (totals == [25, 10]).then_some(()).ok_or(totals)
     });
@@ -242,7 +242,7 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
     assert_eq!(bodies(&mut crashing_worker), all);
     assert_eq!(totals(&cluster, "q"), [0, 0]);
     drop(crashing_worker);
-    wait_until("a failure of each", || {
+    wait_until("one failure of each message", || {
         let totals = totals(&cluster, "q");
         (totals == [0, 5]).then_some(()).ok_or(totals)
     });
@@ -251,12 +251,12 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
     let mut worker = Worker::subscribe(&cluster, 2, &subscription);
     finish_batch_during_stop(&cluster, &mut worker, 2);
     send(&cluster, "q", 0..5);
-    wait_until("its return", || {
+    wait_until("the node to be ready", || {
         let state = status(cluster.admin_address(2));
         state
             .is_ok_and(|state| state["ready"] == true)
             .then_some(())
-            .ok_or("it is away")
+            .ok_or("the node is not ready")
     });
     let mut worker = Worker::subscribe(&cluster, 1, &subscription);
     assert_eq!(bodies(&mut worker), all);
@@ -271,7 +271,7 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
 fn finish_batch_during_stop(cluster: &Cluster, worker: &mut Worker, node: u16) {
     let (batch, ..) = worker.next_batch();
     kill_process(cluster.pid(node).expect("a process"), Signal::TERM).expect("the node is running");
-    wait_until("the drain", || {
+    wait_until("the drain to start", || {
         let state = status(cluster.admin_address(node)).map_err(|error| error.to_string())?;
         (state["draining"] == true)
             .then_some(())
@@ -331,7 +331,7 @@ fn a_worker_needs_permission_for_each_queue_and_loses_access_with_its_token() {
     expect_ok(&cluster, 0, "DELETE", &token, Value::Null);
     send(&cluster, "mail", 1..2);
     assert_eq!(worker.receive()["problem"]["code"], "no_token");
-    let after_revocation = wait_until("its return", || {
+    let after_revocation = wait_until("the message to be released", || {
         let queue = expect_ok(&cluster, 0, "GET", "/queues/mail", Value::Null);
         (queue["ready"] == 1).then_some(queue.clone()).ok_or(queue)
     });

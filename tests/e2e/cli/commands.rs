@@ -52,7 +52,7 @@ fn lines_from_an_open_pipe_are_sent_as_they_arrive() {
     let mut pipe = sender.0.stdin.take().expect("a pipe");
     for (text, count) in [("1\n2\n3", 2), ("4\n", 3)] {
         pipe.write_all(text.as_bytes()).expect("the write succeeds");
-        wait_until("the lines", || {
+        wait_until("one message per line", || {
             let queue = shell.get("q");
             (queue["ready"] == count).then_some(()).ok_or(queue)
         });
@@ -79,7 +79,7 @@ fn a_stopped_webhook_is_shown_with_its_url() {
         "webhooks set q --url {url} --header 'X-Key: a:b' --id-prefix eu-"
     ));
     shell.ok("queues send q 1");
-    let webhooks = wait_until("the stop", || {
+    let webhooks = wait_until("the webhook to stop", || {
         let webhooks = shell.ok("webhooks list --json").json()["webhooks"].take();
         match webhooks[0]["stopped"].is_string() {
             true => Ok(webhooks),
@@ -145,7 +145,7 @@ fn ephemeral_clusters_run_side_by_side_and_leave_nothing() {
         let directory = Path::new(text("data_dir"));
         assert!(directory.is_dir());
         kill_process(Pid::from_child(&cluster.0), Signal::TERM).expect("it runs");
-        assert!(cluster.0.wait().expect("it ends").success());
+        assert!(cluster.0.wait().expect("the process exits").success());
         assert!(!directory.exists());
     }
 }
@@ -179,5 +179,5 @@ fn a_local_cluster_has_the_declared_queues_when_it_is_ready() {
         .json();
     assert_eq!(queue["queue"]["sqs"]["delay_s"], 9);
     kill_process(Pid::from_child(&cluster.0), Signal::TERM).expect("it runs");
-    assert!(cluster.0.wait().expect("it ends").success());
+    assert!(cluster.0.wait().expect("the process exits").success());
 }

@@ -51,7 +51,7 @@ impl Shell {
     }
 
     fn wait_until_finished(&self, id: &str) -> Value {
-        wait_until("the end of a message", || {
+        wait_until("the message to finish", || {
             let timeline = self.timeline(id);
             (timeline["status"] == "finished")
                 .then(|| timeline.clone())
@@ -164,7 +164,7 @@ fn each_response_of_a_webhook_receiver_is_kept() {
     let timeline = shell.wait_until_finished(&shell.send("hooks 1"));
     let attempts = &timeline["attempts"];
     assert_eq!(pluck(attempts, "/http_status"), json!([500, 401, 422, 202]));
-    assert_eq!(attempts[0]["error"], "HTTP 500: what the receiver says");
+    assert_eq!(attempts[0]["error"], "HTTP 500: response from the receiver");
     assert_eq!(
         attempts[3]["worker"],
         json!({"protocol": "webhook", "address": "127.0.0.1"})

@@ -156,7 +156,7 @@ fn release_1f0abf3_backup_keeps_ttr_burial_and_a_paused_webhook() {
     );
     assert!(target.get("hook")["pause_left_s"].as_u64() > Some(3_600));
     target.ok("queues resume hook");
-    let delivery = wait_until("delivery", || receiver.deliveries().pop().ok_or(()));
+    let delivery = wait_until("a delivery", || receiver.deliveries().pop().ok_or(()));
     let signer = standardwebhooks::Webhook::new(&text(&set["secret"])).expect("a secret");
     let timestamp = delivery
         .header("webhook-timestamp")
@@ -182,7 +182,7 @@ fn an_imported_webhook_keeps_its_headers_and_id_prefix() {
     target.ok(&import_line(&source, &target));
     target.ok("queues resume hook");
     target.ok("queues send hook 1");
-    let delivery = wait_until("delivery", || receiver.deliveries().pop().ok_or(()));
+    let delivery = wait_until("a delivery", || receiver.deliveries().pop().ok_or(()));
     assert_eq!(delivery.header("x-tenant"), "a");
     assert!(delivery.header("webhook-id").starts_with("eu-msg_"));
 }

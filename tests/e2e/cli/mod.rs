@@ -45,7 +45,7 @@ struct Outcome {
 
 impl Outcome {
     fn wait_for(child: Child) -> Self {
-        let output = child.wait_with_output().expect("it ends");
+        let output = child.wait_with_output().expect("the process exits");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Self {
             code: output.status.code(),

@@ -415,7 +415,7 @@ fn a_traceparent_reaches_every_kind_of_consumer() {
     let deliveries = wait_until("two webhooks", || {
         Some(receiver.deliveries())
             .filter(|deliveries| deliveries.len() == 2)
-            .ok_or("fewer")
+            .ok_or("fewer than two")
     });
     assert_eq!(
         [
@@ -427,7 +427,7 @@ fn a_traceparent_reaches_every_kind_of_consumer() {
 
     let _worker =
         shell.spawn("worker --queue script --exec 'echo $TRACEPARENT > new && mv new trace'");
-    let found = wait_until("the command", || {
+    let found = wait_until("the command's output file", || {
         std::fs::read_to_string(shell.path("trace"))
     });
     assert_eq!(found.trim(), TRACE);
@@ -504,7 +504,7 @@ fn administrative_changes_are_logged_once_without_secrets() {
             "by=\"ops\" from=127.0.0.1 result=queue_not_found",
         ],
     ];
-    let log = wait_until("the last line", || {
+    let log = wait_until("the last log line", || {
         let log = shell.cluster.log();
         log.contains("/resume").then_some(log).ok_or("not yet")
     });

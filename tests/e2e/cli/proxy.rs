@@ -95,7 +95,7 @@ impl FaultProxy {
                     return true;
                 }
                 self.triggered.store(true, SeqCst);
-                wait_until("release", || {
+                wait_until("the test to release the request", || {
                     self.released.load(SeqCst).then_some(()).ok_or(())
                 });
                 self.fault != Fault::LostResponse

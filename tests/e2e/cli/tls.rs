@@ -25,7 +25,7 @@ fn clients_connect_with_a_ca_and_explain_failed_handshakes() {
         "serve -b node --listen tls:{clients} --peer-listen {peers} --admin-listen {admin} \
          --set api_listen={api} --set api_tls=required --set tls_dir=tls --set log=error"
     ));
-    wait_until("the node", || {
+    wait_until("the node to be healthy", || {
         let health = shell.run(&format!("health --addr {admin}"), "");
         (health.code == Some(0)).then_some(()).ok_or(health)
     });

@@ -30,7 +30,7 @@ fn commands_and_their_children_end_with_a_killed_worker() {
     let state = || fs::read_to_string(format!("/proc/{child}/stat"));
     assert!(state().is_ok());
     drop(worker);
-    wait_until("the end of the child", || match state() {
+    wait_until("the child process to exit", || match state() {
         Ok(state) if !state.contains(") Z") => Err(state),
         _ => Ok(()),
     });

@@ -73,23 +73,31 @@ fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Resu
     worker.arg(script).args(["--api", &api.join(",")]);
     let worker = Worker(worker.spawn().expect("the command starts"));
     let read_done = || fs::read_to_string(&done).unwrap_or_default();
-    wait_until("work", || match read_done().lines().count() {
-        count if count > MESSAGES / 10 => Ok(()),
-        count => Err(count),
+    wait_until("progress by the worker", || {
+        match read_done().lines().count() {
+            count if count > MESSAGES / 10 => Ok(()),
+            count => Err(count),
+        }
     });
     inject_fault(&cluster, leader).expect("the node was running");
     // Wait in steps, because each failover waits for a timeout, and a busy machine is slow in between.
     for expected in [MESSAGES / 2, MESSAGES - 4, MESSAGES] {
-        wait_until("more work", || match read_done().lines().count() {
-            count if count >= expected => Ok(()),
-            count => Err(count),
+        wait_until("more processed messages", || {
+            match read_done().lines().count() {
+                count if count >= expected => Ok(()),
+                count => Err(count),
+            }
         });
     }
     worker.stop();
 
     let mut processed: Vec<usize> = read_done().lines().filter_map(|n| n.parse().ok()).collect();
     processed.sort_unstable();
-    assert_eq!(processed, (0..MESSAGES).collect::<Vec<_>>(), "each once");
+    assert_eq!(
+        processed,
+        (0..MESSAGES).collect::<Vec<_>>(),
+        "each message arrives once"
+    );
     assert_eq!(totals(&api[1], "work"), [MESSAGES as u64, 0]);
 }
 
@@ -120,7 +128,9 @@ fn sighup_stops_a_worker_gracefully_unless_it_is_ignored() {
         ]);
         let started = worker.stderr(Stdio::piped()).spawn();
         let mut worker = Worker(started.expect("the command starts"));
-        wait_until("work", || started_file.exists().then_some(()).ok_or("none"));
+        wait_until("progress by the worker", || {
+            started_file.exists().then_some(()).ok_or("none")
+        });
         drop(worker.0.stderr.take());
         worker.signal(Signal::HUP);
         worker
@@ -185,14 +195,14 @@ fn a_token_that_may_only_consume_is_enough_for_a_worker() {
         Worker(started.expect("the command starts"))
     };
     let worker = start_worker("mail");
-    wait_until("its work", || {
+    wait_until("the message to be done", || {
         let stats = as_admin(&["stats", "mail", "--json"]);
         (stats["totals"]["done"] == 1).then_some(()).ok_or(stats)
     });
     worker.stop();
     let exit_status = wait_until("a refusal", {
         let mut worker = start_worker("orders");
-        move || worker.0.try_wait().expect("a child").ok_or("it runs")
+        move || worker.0.try_wait().expect("a child").ok_or("still running")
     });
     assert_eq!(exit_status.code(), Some(1));
 }
@@ -213,8 +223,8 @@ impl Worker {
     }
 
     fn wait_for_success(&mut self) {
-        let exit_status = wait_until("end of the worker", || {
-            self.0.try_wait().expect("a child").ok_or("it runs")
+        let exit_status = wait_until("the worker to exit", || {
+            self.0.try_wait().expect("a child").ok_or("still running")
         });
         assert!(exit_status.success(), "{exit_status}");
     }

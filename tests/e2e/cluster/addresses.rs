@@ -23,7 +23,7 @@ fn the_current_leader_learns_the_new_address_of_a_member() {
     nodes.wait_until_ready();
 
     nodes.put_and_reserve(moved_node, other, "from the new place");
-    let status = wait_until("new address in the membership", || {
+    let status = wait_until("the new address in the membership", || {
         let status = nodes.status(leader);
         let members = status["members"].as_array().into_iter().flatten();
         let recorded = members
@@ -46,7 +46,7 @@ fn a_moved_node_of_a_two_node_cluster_announces_its_new_address() {
     let moved_node = 1 - leader;
     nodes.kill(moved_node);
     // The leader may append entries meanwhile. Its log is then the longer one, and the moved node cannot be elected.
-    wait_until("leader that notices", || {
+    wait_until("the leader to become unready", || {
         let status = nodes.status(leader);
         if status["ready"] == false {
             Ok(())

@@ -63,7 +63,7 @@ fn a_node_that_is_not_serving_or_has_no_majority_reports_that_nothing_was_done()
     let mut nodes = prepare_nodes(3, &[("TRELLIS_COMMIT_TIMEOUT_MS", "1000")]);
     // One node of three cannot bootstrap the cluster.
     nodes.start_node(0);
-    let starting = wait_until("an answer", || {
+    let starting = wait_until("a response", || {
         let api = (nodes.address(0).ip(), nodes.address(0).port() + 3).into();
         http_request_with_headers(api, "GET", "/v1/queues", &[], "", Duration::from_secs(5))
     });
@@ -94,9 +94,11 @@ fn a_node_that_is_not_serving_or_has_no_majority_reports_that_nothing_was_done()
     nodes.kill(one);
     // A request that is in flight when the majority is lost has an unknown outcome. Later ones report that nothing was
     // done.
-    wait_until("certainty", || match send_message(&nodes, other) {
-        (503, code) if code == "no_majority" => Ok(()),
-        result => Err(result),
+    wait_until("the error no_majority", || {
+        match send_message(&nodes, other) {
+            (503, code) if code == "no_majority" => Ok(()),
+            result => Err(result),
+        }
     });
 }
 
@@ -152,7 +154,7 @@ fn a_cluster_that_is_low_on_disk_or_memory_reports_it() {
     let mut worker = Command::new(trellis_binary().expect("the binary was built"));
     worker.args(["worker", "--queue", "q", "--exec", "true", "--api", &api]);
     let worker = KillOnDrop(worker.spawn().expect("the command starts"));
-    wait_until("work", || {
+    wait_until("progress by the worker", || {
         let stats = expect_ok(&low_memory, 0, "GET", "/queues/q/stats", Value::Null);
         (stats["totals"]["done"].as_u64() > Some(0))
             .then_some(())

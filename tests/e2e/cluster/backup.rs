@@ -77,7 +77,7 @@ fn put_sample_jobs(nodes: &Nodes) -> Vec<JobId> {
     let priority = Priority(3);
     client
         .expect_reply(&Request::Bury { job, priority }, &Reply::Buried)
-        .expect("a burial");
+        .expect("a bury");
     // Leak the connection, so that this job stays reserved.
     client.reserve(5).expect("a reserve").expect("a job");
     std::mem::forget(client);
@@ -143,7 +143,7 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
     assert_eq!(nodes.status(2)["cluster"], restored["new_cluster"]);
 
     // The reserved job is ready again, because its worker's session has ended.
-    wait_until("jobs as they were", || match job_counts(&nodes, 2) {
+    wait_until("the original job counts", || match job_counts(&nodes, 2) {
         counts if counts == ["14", "0", "5", "1"] => Ok(()),
         counts => Err(counts),
     });
@@ -203,7 +203,8 @@ fn saving_with_keep_deletes_the_oldest_backups_and_no_unrelated_file() {
             })
             .collect()
     };
-    let write = |name: &str, bytes: &[u8]| fs::write(dir.path().join(name), bytes).expect("room");
+    let write =
+        |name: &str, bytes: &[u8]| fs::write(dir.path().join(name), bytes).expect("free capacity");
     let first = trellis_json(&nodes, &["backup", "save", &dir_arg]);
     let first = PathBuf::from(first["file"].as_str().expect("a name"));
     let backup = fs::read(&first).expect("a backup");
@@ -224,7 +225,7 @@ fn saving_with_keep_deletes_the_oldest_backups_and_no_unrelated_file() {
         write(name, &backup);
     }
     wait_until(
-        "next second, which gives a new name",
+        "the next second, which yields a new backup name",
         || match trellis_json(&nodes, &["backup", "info", &first.display().to_string()]) {
             output if output["written_ms"].as_u64() < Some(now_ms() - 1_100) => Ok(()),
             output => Err(output),
@@ -293,13 +294,17 @@ fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
     let new = trellis_json(&nodes, &args)["new_cluster"].clone();
 
     nodes.start_node(survivor);
-    wait_until("survivor that serves", || match nodes.status(survivor) {
-        status if status["ready"] == true => Ok(()),
-        status => Err((status, nodes.log(survivor))),
+    wait_until("the survivor to be ready", || {
+        match nodes.status(survivor) {
+            status if status["ready"] == true => Ok(()),
+            status => Err((status, nodes.log(survivor))),
+        }
     });
-    wait_until("jobs as they were", || match job_counts(&nodes, survivor) {
-        counts if counts == ["14", "0", "5", "1"] => Ok(()),
-        counts => Err(counts),
+    wait_until("the original job counts", || {
+        match job_counts(&nodes, survivor) {
+            counts if counts == ["14", "0", "5", "1"] => Ok(()),
+            counts => Err(counts),
+        }
     });
     let mut client = client(&nodes, survivor, "kept");
     assert_eq!(

@@ -180,7 +180,7 @@ fn a_node_that_lost_its_data_directory_rejoins_as_a_new_member() {
     // `trellis local` restarts the node after three seconds, now without its data.
     fs::remove_dir_all(cluster.data_dir().join(format!("node-{victim}")))
         .expect("the directory is removed");
-    let after = wait_until("new voter under the old name", || {
+    let after = wait_until("a new voter with the old name", || {
         let current = member(&cluster, survivor, victim);
         let is_new = current["node"] != before["node"]
             && current["voter"] == true

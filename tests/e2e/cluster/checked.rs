@@ -137,7 +137,7 @@ impl CheckedRun {
     /// Stops the workload and asserts that the history passes the checker.
     fn finish(mut self) -> io::Result<()> {
         let reply_count = self.recording.reply_count();
-        println!("seed {}: {reply_count} answers", self.seed);
+        println!("seed {}: {reply_count} replies", self.seed);
         if let Err(error) = self.recording.drain_and_finish() {
             panic!("{error}\n{}", self.cluster.log());
         }

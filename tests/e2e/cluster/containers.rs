@@ -156,7 +156,7 @@ fn the_upgrade_check_reports_each_lost_node_and_recovery_is_repeatable() {
     check("--replicas 1 --allow-missing", 1, "trellis scale --to 1");
 
     let wait_for_present = |nodes: &Nodes, count: usize| {
-        wait_until("expected number of present voters", || {
+        wait_until("the expected number of reachable voters", || {
             let status = nodes.status(0);
             let members = status["members"].as_array().into_iter().flatten();
             match members.filter(|member| member["present"] == true).count() == count {

@@ -52,9 +52,11 @@ fn a_node_outside_a_majority_does_not_wait() {
     // After a restart, the node stays in the `hello` stage because no peer responds.
     nodes.kill(0);
     nodes.start_node(0);
-    wait_until("node that waits for its peers", || match nodes.status(0) {
-        status if status["stage"] == "hello" => Ok(()),
-        status => Err(status),
+    wait_until("the node to reach the stage hello", || {
+        match nodes.status(0) {
+            status if status["stage"] == "hello" => Ok(()),
+            status => Err(status),
+        }
     });
     let _second = start_drain(&nodes, 0);
     wait_for_step(&nodes, 0, "drained");

@@ -157,7 +157,7 @@ fn a_first_node_that_lost_its_disk_does_not_serve_an_empty_cluster() {
     nodes.start_all();
     // Wait for the joins to finish. During a membership change, a majority may depend on the node that is about to lose
     // its disk.
-    wait_until("log that rests", || {
+    wait_until("the log to stop growing", || {
         let before = nodes.status(1)["last_log"].clone();
         thread::sleep(Duration::from_secs(1));
         let after = nodes.status(1)["last_log"].clone();
@@ -202,7 +202,7 @@ fn a_node_moves_although_its_initial_members_have_the_old_address() {
     ];
     nodes.start_node(2);
     nodes.wait_until_ready();
-    wait_until("new address in the membership", || {
+    wait_until("the new address in the membership", || {
         let listed_members = nodes.status(0)["members"].clone();
         let mut recorded = listed_members.as_array().into_iter().flatten();
         if recorded.any(|member| member["address"] == address) {
@@ -217,7 +217,7 @@ fn a_node_moves_although_its_initial_members_have_the_old_address() {
 fn a_dead_node_is_replaced_by_one_with_another_name() {
     let mut nodes = Nodes::start(3);
     let wait_until_present = |nodes: &Nodes, present| {
-        wait_until("leader that has noticed", || {
+        wait_until("the leader to detect the change", || {
             let leader = nodes.status(nodes.leader());
             let mut members = leader["members"].as_array().into_iter().flatten();
             let noticed =
@@ -236,7 +236,7 @@ fn a_dead_node_is_replaced_by_one_with_another_name() {
     nodes.launch(2).flags.push(join);
     nodes.start_node(2);
     // The status reports that the change is waiting for the dead node, and suggests the command that removes it.
-    wait_until("learner that waits for the dead one", || {
+    wait_until("the replacement to be blocked by the dead node", || {
         let changes = [0, 1].map(|node| nodes.status(node)["changes"].to_string());
         if changes
             .iter()

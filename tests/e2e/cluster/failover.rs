@@ -120,7 +120,7 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
             .expect("statistics");
         let ready_count: usize = stats["current-jobs-ready"].parse().expect("a number");
         println!(
-            "round {round}: {} puts acknowledged, {} unknown, {ready_count} there",
+            "round {round}: {} puts acknowledged, {} unknown, {ready_count} ready",
             ledger.acknowledged.len(),
             ledger.unknown.len()
         );
@@ -133,7 +133,7 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
             let (job, body) = client
                 .reserve(5)
                 .expect("a reserve")
-                .expect("as many as counted");
+                .expect("as many jobs as the statistics report");
             assert!(job > last_id, "{job:?} after {last_id:?}");
             last_id = job;
             if let Some(id) = ledger.acknowledged.get(&body) {
@@ -141,7 +141,7 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
             } else {
                 assert!(ledger.unknown.contains(&body), "no client put {body}");
             }
-            assert!(bodies.insert(body), "{job:?} came twice");
+            assert!(bodies.insert(body), "{job:?} was delivered twice");
             client
                 .expect_reply(&Request::Delete(job), &Reply::Deleted)
                 .expect("a delete");

@@ -66,7 +66,7 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
         .groups(2)
         .nodes(3)
         .start()
-        .expect("the groups get ready");
+        .expect("the groups become ready");
     // Any node accepts a placement, even one outside group 0.
     let placed = place(&cluster, 4, "tenant-a*", "1");
     assert_eq!(placed.status, 200, "{}", placed.body);
@@ -84,7 +84,7 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
     }
     let mut bodies = Vec::new();
     for worker in workers.iter_mut().chain(&mut watching_clients(&cluster)) {
-        let (job, body) = worker.reserve(5).expect("an answer").expect("a job");
+        let (job, body) = worker.reserve(5).expect("a response").expect("a job");
         worker
             .expect_reply(&Request::Delete(job), &Reply::Deleted)
             .expect("deleted");
@@ -92,7 +92,11 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
     }
     bodies.sort();
     bodies.dedup();
-    assert_eq!(bodies.len(), 12, "each job once: {bodies:?}");
+    assert_eq!(
+        bodies.len(),
+        12,
+        "each job must be delivered once: {bodies:?}"
+    );
 
     // A tube that has jobs cannot be reassigned.
     let mut producer =
@@ -162,7 +166,7 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
         }
         thread::sleep(Duration::from_millis(10));
     }
-    println!("with the other group out of reach the longest put took {longest:?}");
+    println!("longest put while the other group was unavailable: {longest:?}");
     assert_latency_below(longest, Duration::from_secs(1));
     // A reserve that finds nothing in group 0 must not reply `TIMED_OUT`, because group 1 may have a job (design 17.5).
     let poll = Request::ReserveWithTimeout(trellis_types::Seconds(0));
@@ -194,7 +198,7 @@ fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
         .groups(2)
         .nodes(3)
         .start()
-        .expect("the groups get ready");
+        .expect("the groups become ready");
     let group_0: Vec<_> = (0..3).map(|node| (node, cluster.address(node))).collect();
     let roles = Roles::discover_among(&group_0);
     // Freeze group 1, so that the placement is still in progress when the leader is killed.
@@ -202,7 +206,7 @@ fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
     thread::scope(|scope| {
         let placement = scope.spawn(|| try_place(&cluster, roles.leader, "late*", "1"));
         let follower = roles.followers[0];
-        wait_until("a placing that has begun", || {
+        wait_until("the placement to start", || {
             match rules(&cluster, follower) {
                 (_, rules) if rules.contains(r#""placing":true"#) => Ok(()),
                 early => Err(early),
@@ -214,7 +218,7 @@ fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
     });
     (3..6).for_each(|node| cluster.thaw(node).expect("thawed"));
     let follower = roles.followers[0];
-    wait_until("an end of the placing", || {
+    wait_until("the placement to finish", || {
         let (version, rules) = rules(&cluster, follower);
         thread::sleep(Duration::from_millis(2_500));
         match rules.contains(r#""placing":true"#) || self::rules(&cluster, follower).0 != version {
@@ -252,7 +256,7 @@ fn a_worker_finishes_a_job_of_another_group_after_its_node_has_died() {
         .groups(2)
         .nodes(3)
         .start()
-        .expect("the groups get ready");
+        .expect("the groups become ready");
     assert_eq!(place(&cluster, 0, "away", "1").status, 200);
     let mut worker = Client::for_tube(cluster.address(0), &tube("away")).expect("a client");
     let job = worker.put("work", 0).expect("a put");

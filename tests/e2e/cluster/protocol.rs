@@ -168,7 +168,7 @@ fn a_cluster_conforms_through_a_follower() {
     let cluster = Cluster::builder()
         .nodes(3)
         .start()
-        .expect("the cluster gets ready");
+        .expect("the cluster becomes ready");
     assert_conforms(&Backend {
         name: "three nodes through a follower".into(),
         server_kind: ServerKind::Trellis,
@@ -183,9 +183,9 @@ fn a_cluster_conforms_with_clients_on_different_nodes() {
     let cluster = Cluster::builder()
         .nodes(3)
         .start()
-        .expect("the cluster gets ready");
+        .expect("the cluster becomes ready");
     assert_conforms(&Backend {
-        name: "three nodes, each person at another".into(),
+        name: "three nodes, clients on different nodes".into(),
         server_kind: ServerKind::Trellis,
         addresses: (0..3).map(|node| cluster.address(node)).collect(),
         start_server: None,
@@ -199,7 +199,7 @@ fn assert_two_groups_conform(name: &str, rules: &[(&str, &str)]) {
     let cluster = Cluster::builder()
         .groups(2)
         .start()
-        .expect("the groups get ready");
+        .expect("the groups become ready");
     for (pattern, groups) in rules {
         let body = format!(r#"{{"pattern":"{pattern}","groups":[{groups}]}}"#);
         let placed = http_request(
@@ -298,8 +298,8 @@ fn compat_lists_every_difference_with_its_reason() {
     let mut missing = Vec::new();
     for difference in reasons.values() {
         let kind = match difference.kind {
-            DifferenceKind::Deliberate => "on purpose",
-            DifferenceKind::Version => "its age",
+            DifferenceKind::Deliberate => "deliberate",
+            DifferenceKind::Version => "version",
         };
         let row = format!("| {} | {} |", difference.name, difference.reason);
         println!("{kind}: {row}");

@@ -18,7 +18,7 @@ const PUT: &str = "put 0 0 60 1\r\nx\r\nquit\r\n";
 
 /// Sends `request` and returns everything that arrives until the connection closes.
 fn exchange(address: SocketAddr, request: &str) -> String {
-    let mut stream = wait_until("listener", || TcpStream::connect(address));
+    let mut stream = wait_until("the listener", || TcpStream::connect(address));
     let timeout = Some(Duration::from_secs(30));
     stream.set_read_timeout(timeout).expect("a socket");
     let mut response = String::new();

@@ -35,7 +35,7 @@ fn statistic(client: &mut Client, request: &Request, key: &str) -> String {
 }
 
 fn wait_until_draining(nodes: &Nodes, node: usize) {
-    wait_until("the drain", || {
+    wait_until("the drain to start", || {
         let status = nodes.status(node);
         (status["draining"] == true).then_some(()).ok_or(status)
     });
@@ -71,7 +71,7 @@ fn a_dead_node_gets_no_more_jobs_and_its_counters_are_kept() {
     );
     waiter.put("delayed", 3_600).expect("a job");
     waiter.send(&Request::Reserve).expect("a connection");
-    wait_until("the waiter", || {
+    wait_until("the reserve to block", || {
         let waiting = statistic(&mut client, &Request::Stats, "current-waiting");
         (waiting == "1").then_some(()).ok_or(waiting)
     });
@@ -143,7 +143,7 @@ fn keep_reservations_ttr_outlasts_the_node_lease() {
     let leader = nodes.leader();
     let (_worker, job) = busy_worker(&nodes, (leader + 1) % 3);
     nodes.kill((leader + 1) % 3);
-    wait_until("the end of the lease", || {
+    wait_until("the node lease to expire", || {
         let mut logs = (0..3).map(|node| nodes.log(node));
         logs.any(|log| log.contains("longer than node_lease_ms"))
             .then_some(())

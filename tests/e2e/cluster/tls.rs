@@ -81,7 +81,7 @@ fn a_cluster_switches_to_tls_under_load() {
             ledger.assert_no_error();
             ledger.assert_each_delivered_once();
         }
-        wait_until("word of the mode from all", || {
+        wait_until("all members to report the TLS mode", || {
             let status = nodes.status(0);
             let members = status["members"].as_array().cloned().unwrap_or_default();
             let hint = status["peer_tls_next"]
@@ -181,7 +181,7 @@ fn a_peer_without_a_trusted_certificate_is_rejected() {
             }
         });
         assert_job_crosses_nodes(&nodes, 0, 1, mode);
-        let ready = wait_until("its admin port", || {
+        let ready = wait_until("the node's admin port", || {
             nodes.status(2)["ready"].as_bool().ok_or(nodes.log(2))
         });
         assert!(!ready, "the rejected node must not be ready");

@@ -6,7 +6,6 @@
 use std::{
     io::Read,
     net::SocketAddr,
-    path::Path,
     process::{Child, Command, Stdio},
     thread,
     time::{Duration, Instant},
@@ -42,7 +41,7 @@ fn every_client_library_works_through_followers() {
     let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     let followers = Roles::discover(&cluster).followers;
     let [worker, producer] = followers[..] else {
-        panic!("two of three nodes follow: {followers:?}");
+        panic!("expected two followers: {followers:?}");
     };
     run_all_clients(cluster.address(worker), cluster.address(producer));
 }
@@ -122,7 +121,7 @@ impl ClientProcess {
                 let _ = self.child.wait();
                 let output = self.read_output();
                 return Some(Err(format!(
-                    "not over after {CLIENT_TIMEOUT:?}; it said\n{output}"
+                    "timed out after {CLIENT_TIMEOUT:?}; output:\n{output}"
                 )));
             }
         };
@@ -131,7 +130,7 @@ impl ClientProcess {
         if status.success() && output.lines().any(|line| line.starts_with("ok ")) {
             Some(Ok(output))
         } else {
-            Some(Err(format!("{status}; it said\n{output}")))
+            Some(Err(format!("{status}; output:\n{output}")))
         }
     }
 

@@ -1,4 +1,4 @@
-//! Runs the dashboard's browser tests, `tests/dashboard/stories.js`, against three real nodes.
+//! Runs the dashboard's browser tests, `tests/dashboard/suite.js`, against three real nodes.
 
 use std::process::{Command, Stdio};
 
@@ -17,7 +17,7 @@ fn the_browser_suite_passes() {
     let pid = |node| cluster.pid(node).expect("a process").as_raw_nonzero();
     let output = Command::new("sh")
         .arg(repository_path("tests/dashboard/run.sh"))
-        .arg("stories.js")
+        .arg("suite.js")
         .env(
             "API",
             join_nodes(&|node| cluster.api_address(node).to_string()),

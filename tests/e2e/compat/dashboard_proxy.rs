@@ -59,7 +59,7 @@ fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
         .args(["-e", "stderr", "-c", "nginx.conf"]);
     let _nginx = Nginx(nginx.spawn().expect("nginx is installed"));
     let proxy = SocketAddr::from(([127, 0, 0, 1], port));
-    wait_until("nginx", || TcpStream::connect(proxy));
+    wait_until("nginx to listen", || TcpStream::connect(proxy));
 
     let (host, origin) = (
         format!("ops.example:{port}"),

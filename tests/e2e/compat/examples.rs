@@ -99,7 +99,7 @@ fn readme(shell: &Shell) -> Process {
     assert!(page.text.contains(kill));
     shell.run(&format!("killed=$(cat trellis-data/node-0/pid); {kill}"));
     let restarted = r#"test "$(cat trellis-data/node-0/pid)" != "$killed"; trellis health"#;
-    wait_until("restarted node", || shell.try_run(restarted));
+    wait_until("the node to restart", || shell.try_run(restarted));
 
     shell.run(&page.next("queues set emails"));
     let settings = &shell.queue("emails")["settings"];
@@ -170,12 +170,12 @@ fn worker_guide(shell: &Shell) {
         shell.run(r#"trellis queues send emails '{"to": "carol@example.com"}'"#);
         let worker = shell.spawn("worker", command);
         worker.wait_for_output("carol@example.com");
-        wait_until("acknowledgement", || {
+        wait_until("an acknowledgement", || {
             (completed() > before).then_some(()).ok_or(worker.output())
         });
         drop(worker);
         // Otherwise the next message could go to the stopped worker's pending request.
-        wait_until("disconnect", || {
+        wait_until("the worker to disconnect", || {
             let queue = shell.queue("emails");
             (queue["waiting"] == 0).then_some(()).ok_or(queue)
         });
@@ -206,7 +206,7 @@ fn webhook_guide(shell: &Shell, receiver: &Receiver) {
         .split_whitespace()
         .find(|word| word.starts_with("whsec_"));
     let secret = secret.unwrap_or_else(|| panic!("no secret in {output}"));
-    let delivery = wait_until("webhook", || {
+    let delivery = wait_until("a webhook request", || {
         receiver.deliveries().pop().ok_or("no request")
     });
     assert_eq!(delivery.body, br#"{"order": 17}"#);

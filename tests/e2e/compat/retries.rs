@@ -31,7 +31,7 @@ fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redr
     let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
     let roles = Roles::discover(&cluster);
     let [api_node, worker_node] = roles.followers[..] else {
-        panic!("two of three nodes follow: {roles:?}");
+        panic!("expected two followers: {roles:?}");
     };
     let try_trellis = |line: &str| trellis(&binary, cluster.api_address(api_node), line);
     let trellis = |line: &str| try_trellis(line).unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -50,7 +50,7 @@ fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redr
     }
     cluster.kill(roles.leader).expect("the node was running");
     for worker in &workers {
-        let dead = wait_until("dead letter", || {
+        let dead = wait_until("a dead letter", || {
             // The command may fail while there is no leader.
             let dead =
                 try_trellis(&format!("dead-letters {} --json", worker.name)).unwrap_or_default();
@@ -148,7 +148,7 @@ impl Worker {
     }
 
     fn wait_for_attempts(&self, count: usize) {
-        wait_until("further try", || match self.attempt_times().len() {
+        wait_until("another attempt", || match self.attempt_times().len() {
             attempts if attempts >= count => Ok(()),
             _ => Err((self.name, self.output())),
         });

@@ -69,7 +69,7 @@ fn fill_until_refused(machines: &mut SmallMachines, size: usize, jobs_max: usize
         }
         assert!(
             jobs.len() < jobs_max,
-            "{} jobs, and none is refused",
+            "no put was refused after {} jobs",
             jobs.len()
         );
     }
@@ -82,7 +82,7 @@ fn fill_to(machines: &SmallMachines, bytes: usize) -> Vec<JobId> {
     let mut jobs = Vec::new();
     while jobs.len() * 16 * 1024 < bytes {
         // Puts may be refused while the log occupies the free space, until the next snapshot lets it be purged.
-        jobs.extend(wait_until("room for more jobs", || {
+        jobs.extend(wait_until("capacity for more jobs", || {
             match put_batch(machines, 0, 16 * 1024) {
                 Ok(accepted) if !accepted.is_empty() => Ok(accepted),
                 refused => Err(refused),
@@ -120,7 +120,7 @@ fn restart_and_empty(machines: &mut SmallMachines, jobs: &[JobId]) {
     }
     machines.nodes.start_all();
     delete(machines, 1, jobs);
-    wait_until("a put is taken again", || {
+    wait_until("a put to be accepted again", || {
         Client::connect(machines.nodes.address(2))?.put("x", 0)
     });
 }
@@ -154,7 +154,7 @@ fn history_is_deleted_to_make_space_for_jobs() {
         "{history_bytes}"
     );
     let jobs = fill_to(&machines, 136 * MIB);
-    wait_until("the end of the history", || {
+    wait_until("the history to be discarded", || {
         let history = history();
         (history["bytes"] == 0).then_some(()).ok_or(history)
     });
@@ -175,13 +175,13 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     machines.nodes.kill(stopped_node);
     delete(&machines, leader, &jobs[1..2]);
     let status = |field: &str| {
-        wait_until("status", || {
+        wait_until("the node's status", || {
             let status = machines.nodes.status(leader);
             status[field].as_u64().ok_or(status)
         })
     };
     let missing_index = status("applied");
-    wait_until("leader that has given up on the node", || {
+    wait_until("the leader to report the node as unreachable", || {
         let log = [0, 1, 2].map(|node| machines.nodes.log(node)).concat();
         log.contains("unreachable for longer than node_lease_ms")
             .then_some(())
@@ -194,7 +194,7 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     let mut fillers = Vec::new();
     let mut covered_index = missing_index - 1;
     for job in &jobs[2..4] {
-        wait_until("newer snapshot", || {
+        wait_until("a newer snapshot", || {
             let space = rustix::fs::statvfs(&disk).expect("a disk");
             let excess = ((space.f_bavail * space.f_frsize) as usize).saturating_sub(22 * MIB);
             let filler = disk.join(format!("filler-{}", fillers.len()));
@@ -228,7 +228,7 @@ fn one_low_disk_does_not_stop_the_other_nodes() {
     let machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
     let filler = machines.nodes.data_dir(2).join("somebody-elses");
     fs::write(&filler, vec![1; 232 * MIB]).expect("enough disk space");
-    wait_until("it is left out", || {
+    wait_until("the node to be excluded", || {
         let status = machines.nodes.status(2);
         let is_excluded = status["left_out"] == true && status["ready"] == false;
         is_excluded.then_some(()).ok_or(status.to_string())
@@ -238,7 +238,7 @@ fn one_low_disk_does_not_stop_the_other_nodes() {
         client.put("x", 0).expect("a put");
     }
     fs::remove_file(filler).expect("the file is removed");
-    wait_until("it is back", || {
+    wait_until("the node to rejoin", || {
         let status = machines.nodes.status(2);
         let has_rejoined = status["jobs"] == 2 && status["ready"] == true;
         has_rejoined.then_some(()).ok_or(status.to_string())
@@ -252,7 +252,7 @@ fn a_brief_shortage_of_disk_space_disconnects_no_client() {
     let machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
     for node in [(machines.nodes.leader() + 1) % 3, machines.nodes.leader()] {
         let wait_for_low_disks = |count| {
-            wait_until("change of the disk", || {
+            wait_until("the disk status to change", || {
                 let status = machines.nodes.status(node);
                 let low_disks = status["short_of_disk"].as_array().map_or(0, Vec::len);
                 (low_disks == count && status["puts_refused"] == false)

@@ -131,7 +131,7 @@ fn start_old_groups(release: Release) -> [Nodes; 2] {
 
 fn wait_for_links(apis: [SocketAddr; 2]) {
     for api in apis {
-        wait_until("response from both groups", || {
+        wait_until("a response from both groups", || {
             let (status, list) = user_at(api).request("GET", "/queues", &Value::Null);
             (status == 200 && list["silent_groups"].is_null())
                 .then_some(())
@@ -325,7 +325,7 @@ impl CrossGroupClient {
 
         // A subscription that outlived its socket would take the messages of later checks.
         let wait_for_workers = |count: u64| {
-            wait_until("change in the number of workers", || {
+            wait_until("the expected number of waiting workers", || {
                 let queue = self.queue_at_owner();
                 (queue["waiting"] == count).then_some(()).ok_or(queue)
             });

@@ -69,7 +69,8 @@ pub fn http_request_with_headers(
     stream.read_to_string(&mut response)?;
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    let status = status.ok_or_else(|| io::Error::other(format!("{path}: {head:?} is no HTTP")))?;
+    let status = status
+        .ok_or_else(|| io::Error::other(format!("{path}: invalid HTTP response {head:?}")))?;
     let is_chunked = head
         .to_ascii_lowercase()
         .contains("transfer-encoding: chunked");

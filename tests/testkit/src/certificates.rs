@@ -109,7 +109,7 @@ impl CertificateAuthority {
 /// address.
 ///
 /// The proxy trusts `ca`, presents `client_certificate` if given, and runs until the process exits.
-#[expect(deprecated, reason = "whatever ciphers there are will do for a test")]
+#[expect(deprecated, reason = "the default cipher suites are usable")]
 pub fn start_tls_proxy(
     server: SocketAddr,
     ca: &CertificateAuthority,

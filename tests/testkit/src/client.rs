@@ -165,7 +165,7 @@ fn text(bytes: &Bytes) -> String {
 }
 
 fn unexpected(request: &Request, reply: &Reply) -> io::Error {
-    io::Error::other(format!("{request:?} was answered with {reply:?}"))
+    io::Error::other(format!("unexpected reply to {request:?}: {reply:?}"))
 }
 
 #[cfg(test)]

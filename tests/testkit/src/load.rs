@@ -202,7 +202,7 @@ fn produce(mut client: Client, name: &str, ledger: &Mutex<Ledger>, stop: &Atomic
                 ledger.acknowledged_at.push(at);
             }
             Err(error) => {
-                ledger.errors.push(format!("a put of {body}: {error}"));
+                ledger.errors.push(format!("put {body}: {error}"));
                 ledger.unknown.insert(body);
                 return;
             }
@@ -218,15 +218,13 @@ fn work(mut client: Client, ledger: &Mutex<Ledger>, stop: &AtomicBool) {
             Ok(None) if stopping => return,
             Ok(None) => continue,
             Err(error) => {
-                lock(ledger).errors.push(format!("a reserve: {error}"));
+                lock(ledger).errors.push(format!("reserve: {error}"));
                 return;
             }
         };
         *lock(ledger).delivered.entry(body).or_default() += 1;
         if let Err(error) = client.expect_reply(&Request::Delete(job), &Reply::Deleted) {
-            lock(ledger)
-                .errors
-                .push(format!("a delete of {job:?}: {error}"));
+            lock(ledger).errors.push(format!("delete {job:?}: {error}"));
             return;
         }
     }

@@ -16,7 +16,7 @@ pub fn print_summary(label: &str, times: &mut [Duration]) -> (Duration, Duration
     let median = times.get(times.len() / 2).copied().unwrap_or_default();
     let longest = times.last().copied().unwrap_or_default();
     println!(
-        "{label}: median {} ms, longest {} ms of {}",
+        "{label}: median {} ms, maximum {} ms, {} samples",
         median.as_millis(),
         longest.as_millis(),
         times.len()

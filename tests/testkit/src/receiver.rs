@@ -89,10 +89,10 @@ fn serve(
         log.lock().ok()?.push(delivery.clone());
         match react(&delivery) {
             Reaction::Respond(status, header) => {
-                let text = "what the receiver says";
+                let text = "response from the receiver";
                 let length = text.len();
                 let head =
-                    format!("HTTP/1.1 {status} Said\r\ncontent-length: {length}\r\n{header}\r\n");
+                    format!("HTTP/1.1 {status} Status\r\ncontent-length: {length}\r\n{header}\r\n");
                 (&*stream)
                     .write_all(format!("{head}{text}").as_bytes())
                     .ok()?;

@@ -248,13 +248,14 @@ fn crashes_during_an_import_lose_no_job_and_duplicates_are_reported() {
         .filter_map(|body| Some((body, ledger.puts.get(body)?)))
         .collect();
     println!(
-        "{} jobs put, {} done twice, {} named",
+        "{} jobs put, {} processed twice, {} reported",
         ledger.puts.len(),
         done_twice.len(),
         reported.len()
     );
     for (body, old) in done_twice {
-        let old = old.unwrap_or_else(|| panic!("{body} was never moved, and done twice"));
+        let old =
+            old.unwrap_or_else(|| panic!("{body} was processed twice although it was never moved"));
         assert!(
             reported.contains(&old.0),
             "{body}, job {old}, was processed twice and is not reported"

@@ -93,7 +93,7 @@ pub(crate) fn read_inventory(address: SocketAddr) -> Inventory {
         };
         let body = String::from_utf8_lossy(&body).into_owned();
         let duplicate = inventory.insert(body.clone(), summary);
-        assert_eq!(duplicate, None, "{body} is there twice");
+        assert_eq!(duplicate, None, "{body} exists twice");
     }
     inventory
 }

@@ -65,7 +65,7 @@ fn one_tube_can_be_moved_alone_and_reserved_jobs_are_waited_for() {
     fill(old.address(), 90);
     let mut worker =
         Client::for_tube(old.address(), &tube("mails")).expect("the server is listening");
-    let (reserved_job, _) = worker.reserve(0).expect("an answer").expect("a job");
+    let (reserved_job, _) = worker.reserve(0).expect("a response").expect("a job");
 
     let endpoints = from_to_args(old.address(), new.address());
     let filter_args = ["--tube", "mails", "--tube", "nobody", "--wait", "0"];

@@ -50,7 +50,7 @@ impl Balancer {
             .stdout(Stdio::null())
             .spawn();
         let process = KillOnDrop(process.expect("HAProxy is installed"));
-        wait_until("HAProxy", || TcpStream::connect(address));
+        wait_until("HAProxy to listen", || TcpStream::connect(address));
         Self {
             address,
             _process: process,

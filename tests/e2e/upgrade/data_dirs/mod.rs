@@ -133,7 +133,7 @@ impl ReleaseFixture {
         ));
         self.nodes.start_all();
         self.assert_intact();
-        wait_until("end of both deliveries", || {
+        wait_until("both deliveries to finish", || {
             let queue = self.get("/queues/last");
             (queue["in_flight"] == 0).then_some(()).ok_or(queue)
         });
@@ -194,7 +194,7 @@ impl ReleaseFixture {
         self.api.expect_ok("POST", "/outgoing/resume", Value::Null);
         self.api
             .expect_ok("POST", "/queues/hook/resume", Value::Null);
-        let delivery = wait_until("delivery", || receiver.deliveries().pop().ok_or(()));
+        let delivery = wait_until("a delivery", || receiver.deliveries().pop().ok_or(()));
         let signer = standardwebhooks::Webhook::new(&self.file("secret")).expect("a secret");
         let timestamp = delivery
             .header("webhook-timestamp")

@@ -196,7 +196,7 @@ impl Cluster {
                 Err(error) => {
                     let log = fs::read_to_string(&log_path).unwrap_or_default();
                     return Err(io::Error::other(format!(
-                        "the cluster is not ready ({error}); it said {lines:#?}\n{log}"
+                        "the cluster is not ready ({error}); output: {lines:#?}\n{log}"
                     )));
                 }
             }
@@ -232,7 +232,7 @@ impl Cluster {
     pub fn pid(&self, node: u16) -> io::Result<Pid> {
         let text = fs::read_to_string(self.data_dir().join(format!("node-{node}/pid")))?;
         let pid = text.trim().parse().ok().and_then(Pid::from_raw);
-        pid.ok_or_else(|| io::Error::other(format!("{text:?} is no pid")))
+        pid.ok_or_else(|| io::Error::other(format!("invalid PID {text:?}")))
     }
 
     /// Sends SIGKILL to the node, without waiting for it to exit.

@@ -17,7 +17,7 @@ pub(super) fn freeze(pid: Pid) -> io::Result<()> {
     let deadline = Instant::now() + FREEZE_TIMEOUT;
     while has_running_thread(pid)? {
         if Instant::now() > deadline {
-            return Err(io::Error::other(format!("{pid:?} does not stop")));
+            return Err(io::Error::other(format!("{pid:?} did not stop")));
         }
         thread::sleep(Duration::from_millis(1));
     }

@@ -103,7 +103,10 @@ impl NodeProcess {
         let is_running = self.is_alive();
         let launch = &self.launch;
         if is_running {
-            return Err(io::Error::other(format!("{} runs already", launch.name)));
+            return Err(io::Error::other(format!(
+                "{} is already running",
+                launch.name
+            )));
         }
         let log = fs::File::options()
             .create(true)
@@ -207,7 +210,7 @@ impl NodeProcess {
                 let code = self.exit_code();
                 let (name, log_tail) = (&self.launch.name, self.log_tail(40));
                 return Err(io::Error::other(format!(
-                    "{name} does not serve ({error}; exit code: {code:?}); it says:\n{log_tail}"
+                    "{name} is not serving ({error}; exit code: {code:?}); log:\n{log_tail}"
                 )));
             }
             thread::sleep(Duration::from_millis(50));

@@ -152,7 +152,7 @@ impl Nodes {
 
     /// Waits until every node reports that it is ready and accepts connections. Panics after 30 s.
     pub fn wait_until_ready(&self) {
-        wait_until("node that is ready, of all", || {
+        wait_until("all nodes to be ready", || {
             let statuses: Vec<_> = (0..self.nodes.len())
                 .map(|node| self.status(node))
                 .collect();
@@ -170,9 +170,9 @@ impl Nodes {
 
     /// Waits until a node reports that it is the leader, and returns its index. Panics after 30 s.
     pub fn leader(&self) -> usize {
-        wait_until("leader", || {
+        wait_until("a leader", || {
             let is_leader = |node: &usize| self.status(*node)["leads"] == true;
-            (0..self.nodes.len()).find(is_leader).ok_or("nobody leads")
+            (0..self.nodes.len()).find(is_leader).ok_or("no leader")
         })
     }
 

@@ -125,7 +125,7 @@ impl Server {
                 let log = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
                 let program = self.command.program.display();
                 return Err(io::Error::other(format!(
-                    "{program} does not listen on {} (ended: {exit_status:?}); it says:\n{log}",
+                    "{program} is not listening on {} (exit status: {exit_status:?}); log:\n{log}",
                     self.address()
                 )));
             }

@@ -89,14 +89,14 @@ async fn supervise<P: Environment>(
 ) -> Option<String> {
     let tubes = shared.workload.profile().all_tubes();
     let mut client = RecordingClient::new(shared.clone(), shared.workload.clients() + DRAINERS);
-    let mut remaining = "no node answered".to_owned();
+    let mut remaining = "no node responded".to_owned();
     while Instant::now() < deadline {
         if client.connect().await {
             let mut non_empty = Vec::new();
             for tube in &tubes {
                 match unblock_tube(&mut client, tube).await {
                     Some(state) => non_empty.extend(state),
-                    None => non_empty.push("a node gave no answer".to_owned()),
+                    None => non_empty.push("a node did not respond".to_owned()),
                 }
             }
             if non_empty.is_empty() {

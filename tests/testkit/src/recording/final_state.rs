@@ -37,7 +37,7 @@ pub async fn final_state<P: Environment>(
             Ok(state) => return Ok(state),
             Err(message) if Instant::now() > deadline => {
                 return Err(format!(
-                    "{} does not tell its final state: {message}",
+                    "cannot read the final state of {}: {message}",
                     shared.nodes[node]
                 ));
             }
@@ -67,7 +67,7 @@ async fn try_read<P: Environment>(
         while !pending.is_empty() {
             pending = read_jobs(&mut connection, &pending, &mut jobs).await?;
             if !pending.is_empty() && Instant::now() > deadline {
-                return Err("it finds no leader to ask".to_owned());
+                return Err("the node cannot reach a leader".to_owned());
             }
         }
     }

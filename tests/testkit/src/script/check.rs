@@ -65,7 +65,7 @@ impl Check {
             .map(|word| {
                 let (key, value) = word
                     .split_once('=')
-                    .ok_or_else(|| SyntaxError(format!("{word:?} is no check")))?;
+                    .ok_or_else(|| SyntaxError(format!("invalid check {word:?}")))?;
                 Ok(Self::Equals {
                     key: key.into(),
                     value: ExpectedValue::parse(value)?,
@@ -78,13 +78,13 @@ impl Check {
     pub(crate) fn verify(&self, yaml: Option<&str>, bindings: &mut Bindings) -> Result<(), String> {
         let yaml = match (self, yaml) {
             (Self::NotFound, None) => return Ok(()),
-            (_, None) => return Err("the answer is NOT_FOUND".into()),
+            (_, None) => return Err("the reply is NOT_FOUND".into()),
             (_, Some(yaml)) => yaml,
         };
         let lines: Vec<(&str, &str)> = parse_dictionary(yaml)?;
         let is_trellis_key = |key: &str| key.starts_with("trellis-");
         match self {
-            Self::NotFound => Err("it is there".into()),
+            Self::NotFound => Err("it exists".into()),
             Self::Equals { key, value } => {
                 let found = lines.iter().find(|(name, _)| name == key);
                 let (_, found) = found.ok_or_else(|| format!("no key {key}"))?;
@@ -115,7 +115,7 @@ impl Check {
                 if quoted.iter().eq(keys.iter()) {
                     return Ok(());
                 }
-                Err(format!("quoted are {quoted:?}"))
+                Err(format!("the quoted keys are {quoted:?}"))
             }
         }
     }
@@ -123,7 +123,7 @@ impl Check {
 
 impl ExpectedValue {
     fn parse(source: &str) -> Result<Self, SyntaxError> {
-        let invalid = || SyntaxError(format!("{source:?} is no value"));
+        let invalid = || SyntaxError(format!("invalid value {source:?}"));
         if source == "seconds" {
             return Ok(Self::Seconds);
         }
@@ -203,7 +203,7 @@ impl ListCheck {
             "has" => Ok(Self::Contains(words)),
             "lacks" => Ok(Self::Excludes(words)),
             _ => Err(SyntaxError(format!(
-                "{verb:?} is none of is, holds, has, lacks"
+                "invalid verb {verb:?}: expected is, holds, has or lacks"
             ))),
         }
     }
@@ -246,7 +246,7 @@ fn parse_dictionary(yaml: &str) -> Result<Vec<(&str, &str)>, String> {
     yaml_lines(yaml)?
         .map(|line| {
             line.split_once(": ")
-                .ok_or_else(|| format!("{line:?} is no entry"))
+                .ok_or_else(|| format!("invalid entry {line:?}"))
         })
         .collect()
 }
@@ -255,7 +255,7 @@ fn parse_list(yaml: &str) -> Result<Vec<&str>, String> {
     yaml_lines(yaml)?
         .map(|line| {
             line.strip_prefix("- ")
-                .ok_or_else(|| format!("{line:?} is no entry"))
+                .ok_or_else(|| format!("invalid entry {line:?}"))
         })
         .collect()
 }

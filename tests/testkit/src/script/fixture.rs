@@ -79,7 +79,7 @@ impl Fixture {
     fn server(&mut self) -> io::Result<&mut Server> {
         self.server
             .as_mut()
-            .ok_or_else(|| io::Error::other("this fixture has no server of its own"))
+            .ok_or_else(|| io::Error::other("this fixture has no dedicated server"))
     }
 
     /// Opens a connection for `client`, replacing any earlier one.
@@ -183,7 +183,7 @@ impl Backend {
                 start_server(flags)?,
                 self.late_tolerance,
             )),
-            (Some(_), None) => Err("needs a server of its own"),
+            (Some(_), None) => Err("needs a dedicated server"),
         })
     }
 }

@@ -37,7 +37,7 @@ pub fn parse(file: &Path, source: &str) -> Result<Vec<Script>, ParseError> {
         let text = raw.trim();
         if let Some(title) = text.strip_prefix("talk: ") {
             if block.is_some() {
-                return Err(error("the block before is not ended".into()));
+                return Err(error("the previous block is not closed".into()));
             }
             let stem = file.file_stem().unwrap_or_default().to_string_lossy();
             let tube = format!("{stem}.{}", scripts.len() + 1);
@@ -63,7 +63,7 @@ pub fn parse(file: &Path, source: &str) -> Result<Vec<Script>, ParseError> {
             continue;
         }
         let Some(script) = scripts.last_mut() else {
-            return Err(error("a talk begins with `talk: <title>`".into()));
+            return Err(error("a script must begin with `talk: <title>`".into()));
         };
         if let Some(directive) = text.strip_prefix('@') {
             apply_directive(directive, script, &mut block).map_err(error)?;
@@ -72,7 +72,7 @@ pub fn parse(file: &Path, source: &str) -> Result<Vec<Script>, ParseError> {
         let applies_to = match block {
             None => AppliesTo::Both,
             Some(Some(applies_to)) => applies_to,
-            Some(None) => return Err(error("say first for whom: @trellis or @beanstalkd".into())),
+            Some(None) => return Err(error("expected @trellis or @beanstalkd first".into())),
         };
         for event in parse_events(text).map_err(|cause| error(cause.0))? {
             script.lines.push(Line {
@@ -85,7 +85,7 @@ pub fn parse(file: &Path, source: &str) -> Result<Vec<Script>, ParseError> {
     }
     match (block, scripts.last()) {
         (Some(_), Some(script)) => {
-            let error = "a block is not ended".into();
+            let error = "a block is not closed".into();
             Err(ParseError {
                 location: format!("{}: {}", file.display(), script.title),
                 message: error,
@@ -146,7 +146,7 @@ fn apply_directive(directive: &str, script: &mut Script, block: &mut Block) -> R
         ("trellis", true) => *block = Some(Some(AppliesTo::Trellis)),
         ("beanstalkd", true) => *block = Some(Some(AppliesTo::Beanstalkd)),
         ("end", true) => *block = None,
-        _ => return Err(format!("@{directive} makes no sense here")),
+        _ => return Err(format!("@{directive} is not allowed here")),
     }
     Ok(())
 }
@@ -219,7 +219,7 @@ fn parse_event(text: &str) -> Result<Event, SyntaxError> {
         .unwrap_or(text.len());
     let (client, rest) = text.split_at(end);
     if client.is_empty() {
-        return Err(SyntaxError("a line begins with a name".into()));
+        return Err(SyntaxError("a line must begin with a client's name".into()));
     }
     let name = client.to_owned();
     if let Some(raw) = rest.strip_prefix(">> ") {
@@ -268,7 +268,7 @@ fn parse_event(text: &str) -> Result<Event, SyntaxError> {
     };
     let (command, checks) = query
         .split_once(": ")
-        .ok_or_else(|| SyntaxError(format!("{text:?} makes no sense")))?;
+        .ok_or_else(|| SyntaxError(format!("cannot parse {text:?}")))?;
     let client = name;
     if command.starts_with("list-tubes") {
         let (command, check) = (Template::parse(command)?, ListCheck::parse(checks)?);
@@ -288,7 +288,9 @@ fn parse_event(text: &str) -> Result<Event, SyntaxError> {
             checks,
         });
     }
-    Err(SyntaxError(format!("{command:?} is no question")))
+    Err(SyntaxError(format!(
+        "{command:?} is not a statistics or list command"
+    )))
 }
 
 fn parse_expect(client: String, reply: &str) -> Result<Event, SyntaxError> {
@@ -298,7 +300,7 @@ fn parse_expect(client: String, reply: &str) -> Result<Event, SyntaxError> {
         if let Some(count) = note.strip_prefix("x ") {
             times = count
                 .parse()
-                .map_err(|_| SyntaxError(format!("{count:?} is no number")))?;
+                .map_err(|_| SyntaxError(format!("invalid number {count:?}")))?;
         } else if let Some(time) = note.strip_prefix("after ") {
             after = Some(parse_duration(time)?);
         } else {
@@ -338,7 +340,11 @@ fn parse_duration(text: &str) -> Result<Duration, SyntaxError> {
         .and_then(|number| number.parse().ok());
     seconds
         .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
-        .ok_or_else(|| SyntaxError(format!("{text:?} is no duration such as `1.5 s`")))
+        .ok_or_else(|| {
+            SyntaxError(format!(
+                "invalid duration {text:?}: expected a value such as `1.5 s`"
+            ))
+        })
 }
 
 #[cfg(test)]

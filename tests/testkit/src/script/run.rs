@@ -71,7 +71,7 @@ pub(crate) fn run(
     if script.alone {
         let alone = runner.wait_until_alone();
         alone.map_err(|message| {
-            runner.failure(script, name.to_string(), "(the beginning)", message)
+            runner.failure(script, name.to_string(), "(start of script)", message)
         })?;
     }
     for line in script
@@ -90,7 +90,8 @@ pub(crate) fn run(
         })?;
     }
     let final_check = runner.check_no_extra_output();
-    final_check.map_err(|message| runner.failure(script, name.to_string(), "(the end)", message))
+    final_check
+        .map_err(|message| runner.failure(script, name.to_string(), "(end of script)", message))
 }
 
 struct StepError(String);
@@ -230,7 +231,7 @@ impl Runner<'_> {
         let now = self.fixture.now();
         let waited = now.saturating_sub(self.client_state(client)?.last_sent_at);
         if !line.matches(&found, &mut self.bindings)? {
-            return Err(StepError(format!("{client} hears {}", quote(&found))));
+            return Err(StepError(format!("{client} received {}", quote(&found))));
         }
         if let Some(announced) = announced_body_length(&found) {
             let mut bytes = self.read_exact(client, announced + 2, REPLY_TIMEOUT)?;
@@ -243,7 +244,7 @@ impl Runner<'_> {
             }
             if crlf != b"\r\n" {
                 return Err(StepError(format!(
-                    "behind the body stands {}",
+                    "the body is followed by {}",
                     quote(&crlf)
                 )));
             }
@@ -259,7 +260,7 @@ impl Runner<'_> {
         if early || waited > after + self.fixture.late_tolerance {
             let (waited, after) = (waited.as_secs_f64(), after.as_secs_f64());
             return Err(StepError(format!(
-                "it came after {waited:.3} s instead of {after:.3} s"
+                "the reply arrived after {waited:.3} s instead of {after:.3} s"
             )));
         }
         Ok(())
@@ -299,11 +300,11 @@ impl Runner<'_> {
         let closed = self.client_state(client)?.closed;
         let so_far = quote(&self.client_state(client)?.buffer);
         if closed {
-            return Err(StepError(format!("the connection ended behind {so_far}")));
+            return Err(StepError(format!("the connection closed after {so_far}")));
         }
         if remaining.is_zero() {
             return Err(StepError(format!(
-                "{client} waits in vain, so far {so_far}"
+                "{client} timed out after receiving {so_far}"
             )));
         }
         match self.fixture.receive(client, remaining)? {
@@ -323,14 +324,14 @@ impl Runner<'_> {
                 match self.fixture.receive(client, remaining)? {
                     ReadResult::Bytes(bytes) => self.client_state(client)?.buffer.extend(bytes),
                     ReadResult::Closed => {
-                        return Err(StepError(format!("{client}'s connection ended")));
+                        return Err(StepError(format!("{client}'s connection closed")));
                     }
                     ReadResult::TimedOut => {}
                 }
             }
             let buffer = &self.client_state(client)?.buffer;
             if !buffer.is_empty() {
-                return Err(StepError(format!("{client} hears {}", quote(buffer))));
+                return Err(StepError(format!("{client} received {}", quote(buffer))));
             }
         }
         Ok(())
@@ -342,7 +343,7 @@ impl Runner<'_> {
             let state = self.client_state(client)?;
             if !state.buffer.is_empty() {
                 let received = quote(&state.buffer);
-                return Err(StepError(format!("{client} hears {received}")));
+                return Err(StepError(format!("{client} received {received}")));
             }
             if state.closed {
                 self.log(format!("{client} ends"));
@@ -371,7 +372,7 @@ impl Runner<'_> {
                     Some(String::from_utf8_lossy(&bytes[..length]).into_owned())
                 }
                 None if line == b"NOT_FOUND" => None,
-                None => return Err(StepError(format!("{client} hears {}", quote(&line)))),
+                None => return Err(StepError(format!("{client} received {}", quote(&line)))),
             };
             // Work on a copy, so that a check that fails partway binds no variables.
             let mut bindings = self.bindings.clone();
@@ -394,7 +395,7 @@ impl Runner<'_> {
         for (client, state) in &self.clients {
             if !state.buffer.is_empty() {
                 return Err(StepError(format!(
-                    "{client} was also told {}",
+                    "{client} also received {}",
                     quote(&state.buffer)
                 )));
             }

@@ -39,7 +39,7 @@ impl fmt::Display for Report {
         let elapsed = self.elapsed.as_secs_f64();
         writeln!(
             f,
-            "{}: {} talks as written, {failed} not, {skipped} not for this fixture, {elapsed:.1} s",
+            "{}: {} scripts passed, {failed} failed, {skipped} skipped, {elapsed:.1} s",
             self.backend, self.passed
         )?;
         for (title, reason) in &self.skipped {
@@ -110,6 +110,6 @@ fn run_one(backend: &Backend, script: &Script, report: &Mutex<Report>) {
         Ok(Err(reason)) => report.skipped.push((script.title.clone(), reason.into())),
         Err(error) => report
             .failures
-            .push(format!("{}: no fixture: {error}", script.title)),
+            .push(format!("{}: setup failed: {error}", script.title)),
     }
 }

@@ -56,7 +56,7 @@ impl Template {
                     let name = take_while(&rest[1..], |c| c.is_ascii_alphanumeric() || c == '_');
                     if name.is_empty() {
                         return Err(SyntaxError(
-                            "a $ without a name (write \\$ for the sign)".into(),
+                            "a $ without a name (write \\$ for a literal dollar sign)".into(),
                         ));
                     }
                     rest = &rest[1 + name.len()..];
@@ -185,7 +185,7 @@ fn parse_escape(rest: &str) -> Result<(u8, usize), SyntaxError> {
         Some(b'x') => {
             let digits = rest.get(2..4).unwrap_or_default();
             let byte = u8::from_str_radix(digits, 16)
-                .map_err(|_| SyntaxError(format!("\\x{digits} is no byte")))?;
+                .map_err(|_| SyntaxError(format!("invalid byte \\x{digits}")))?;
             return Ok((byte, 4));
         }
         _ => return Err(SyntaxError(format!("unknown escape at {rest:?}"))),

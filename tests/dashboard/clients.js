@@ -11,16 +11,16 @@ function api(url, worker) {
   const headers = { 'content-type': 'application/json', ...(worker && { 'trellis-worker': worker }) };
   return async (method, path, json) => {
     const body = json === undefined ? undefined : JSON.stringify(json);
-    let response, said;
+    let response, text;
     for (let left = 20; ; left--) {
       response = await fetch(`${url}/v1${path}`, { method, body, headers });
-      said = await response.text();
+      text = await response.text();
       // `no_majority` means that the request had no effect, so a retry is safe. It occurs during elections and on a busy machine.
-      if (left === 0 || !said.includes('"no_majority"')) break;
+      if (left === 0 || !text.includes('"no_majority"')) break;
       await new Promise((resolve) => setTimeout(resolve, 500));
     }
-    if (!response.ok) throw new Error(`${method} ${path}: ${response.status} ${said}`);
-    return said && JSON.parse(said);
+    if (!response.ok) throw new Error(`${method} ${path}: ${response.status} ${text}`);
+    return text && JSON.parse(text);
   };
 }
 
@@ -31,16 +31,16 @@ function api(url, worker) {
  * @param {number} replies
  * @returns {Promise<string[]>}
  */
-function talk(address, text, replies) {
+function sendCommands(address, text, replies) {
   const [host, port] = address.split(':');
   return new Promise((resolve, reject) => {
-    let heard = '';
+    let received = '';
     const socket = net.connect(Number(port), host, () => socket.write(text));
-    socket.setTimeout(20_000, () => socket.destroy(new Error(`${address} said only ${JSON.stringify(heard)}`)));
+    socket.setTimeout(20_000, () => socket.destroy(new Error(`${address} timed out after sending ${JSON.stringify(received)}`)));
     socket.on('error', reject);
     socket.on('data', (data) => {
-      heard += data;
-      const lines = heard.split('\r\n').slice(0, -1);
+      received += data;
+      const lines = received.split('\r\n').slice(0, -1);
       if (lines.length >= replies) {
         socket.end();
         resolve(lines);
@@ -52,4 +52,4 @@ function talk(address, text, replies) {
 /** @param {string} body */
 const put = (body) => `put 1024 0 60 ${Buffer.byteLength(body)}\r\n${body}\r\n`;
 
-module.exports = { api, put, talk };
+module.exports = { api, put, sendCommands };

@@ -7,23 +7,23 @@ const { createHmac } = require('node:crypto');
 const { readFileSync } = require('node:fs');
 const { createServer } = require('node:http');
 const { after, before, beforeEach, test } = require('node:test');
-const { api, put, talk } = require('./scene.js');
+const { api, put, sendCommands } = require('./clients.js');
 const { open } = require('./browser.js');
-const { onCallStories } = require('./on_call.js');
+const { onCallTests } = require('./on_call.js');
 
 /** @typedef {import('playwright-core').Page} Page */
 
 const nodes = (process.env.API ?? '').split(' ').map((address) => `http://${address}`);
 const beanstalkd = process.env.BEANSTALKD ?? '';
 const pids = (process.env.PIDS ?? '').split(' ').map(Number);
-const ask = api(nodes[1]);
+const callApi = api(nodes[1]);
 
 /** @type {Awaited<ReturnType<typeof open>>} */
 let browser;
 /** @type {Page} */
 let page;
 /** Script errors, script dialogs and requests to other hosts. Any entry fails the test. @type {string[]} */
-let faults;
+let pageErrors;
 
 before(async () => {
   browser = await open();
@@ -34,38 +34,38 @@ beforeEach(async () => {
   await page?.context().close();
   page = await browser.newPage();
   page.setDefaultTimeout(15_000);
-  faults = [];
-  page.on('pageerror', (error) => faults.push(String(error.stack)));
+  pageErrors = [];
+  page.on('pageerror', (error) => pageErrors.push(String(error.stack)));
   page.on('console', (message) => {
     // Browsers log every HTTP error response. Those are expected, and the page displays them.
-    if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) faults.push(message.text());
+    if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) pageErrors.push(message.text());
   });
   page.on('request', (request) => {
-    if (!nodes.some((node) => request.url().startsWith(`${node}/`))) faults.push(`it asked ${request.url()}`);
+    if (!nodes.some((node) => request.url().startsWith(`${node}/`))) pageErrors.push(`unexpected request to ${request.url()}`);
   });
-  page.on('dialog', (dialog) => faults.push(`a script said ${dialog.message()}`));
+  page.on('dialog', (dialog) => pageErrors.push(`unexpected dialog: ${dialog.message()}`));
 });
 
 /**
  * @param {string} name
- * @param {(page: Page) => Promise<void>} story
+ * @param {(page: Page) => Promise<void>} run
  */
-const tell = (name, story) =>
+const browserTest = (name, run) =>
   test(name, { timeout: 60_000 }, async () => {
-    await story(page);
-    assert.deepEqual(faults, []);
+    await run(page);
+    assert.deepEqual(pageErrors, []);
   });
 
 /** @param {string} path @param {string} [node] */
-const see = (path, node = nodes[0]) => page.goto(`${node}/#/${path}`);
+const visit = (path, node = nodes[0]) => page.goto(`${node}/#/${path}`);
 const button = (/** @type {string | RegExp} */ name) => page.getByRole('button', { name, exact: typeof name === 'string' });
 const link = (/** @type {string} */ name) => page.getByRole('link', { name, exact: true });
 const shows = (/** @type {string | RegExp} */ text) => page.getByText(text).first().waitFor();
 
-/** @param {() => boolean} isSo */
-async function until(isSo) {
-  for (let left = 200; !isSo(); left--) {
-    assert.ok(left > 0, `not so after 10 s: ${isSo}`);
+/** @param {() => boolean} condition */
+async function until(condition) {
+  for (let left = 200; !condition(); left--) {
+    assert.ok(left > 0, `timed out after 10 s waiting for: ${condition}`);
     await new Promise((resolve) => setTimeout(resolve, 50));
   }
 }
@@ -74,20 +74,20 @@ async function until(isSo) {
 async function send(queue, count, make) {
   for (let from = 0; from < count; from += 100) {
     const messages = Array.from({ length: Math.min(100, count - from) }, (_, i) => make(from + i));
-    const said = await ask('POST', `/queues/${queue}/messages`, { messages });
-    assert.equal(said.refused, 0, JSON.stringify(said));
+    const result = await callApi('POST', `/queues/${queue}/messages`, { messages });
+    assert.equal(result.refused, 0, JSON.stringify(result));
   }
 }
 
 /** Pulls up to 100 messages and fails them. @param {string} queue @param {string} error */
 async function fail(queue, error) {
-  const { messages } = await ask('POST', `/queues/${queue}/pull`, { max: 100 });
+  const { messages } = await callApi('POST', `/queues/${queue}/pull`, { max: 100 });
   const failed = messages.map((/** @type {any} */ message) => ({ lease_id: message.lease_id, error }));
-  await ask('POST', `/queues/${queue}/settle`, { fail: failed });
+  await callApi('POST', `/queues/${queue}/settle`, { fail: failed });
 }
 
-tell('whoever opens a new cluster is told what to do first, and it works', async () => {
-  await see('queues');
+browserTest('an empty cluster shows a first command, and that command works', async () => {
+  await visit('queues');
   const command = await page.getByText(/^curl -X PUT/).textContent();
   execFileSync('sh', ['-ec', command ?? ''], { stdio: 'pipe' });
   await page.getByRole('row', { name: 'emails' }).getByRole('link', { name: '1', exact: true }).click();
@@ -97,12 +97,12 @@ tell('whoever opens a new cluster is told what to do first, and it works', async
 // Contains every kind of character that is valid in a tube name.
 const TUBE = 'old/tube+1;2.$_(x)-y';
 
-tell('every node shows the same queues, plain tubes too, and each of their pages', async () => {
-  await talk(beanstalkd, `use ${TUBE}\r\n${put('a job')}`, 2);
-  await ask('PUT', '/queues/new-queue', {});
+browserTest('every node shows the same queues, plain tubes too, and each of their pages', async () => {
+  await sendCommands(beanstalkd, `use ${TUBE}\r\n${put('a job')}`, 2);
+  await callApi('PUT', '/queues/new-queue', {});
   await send('new-queue', 3, (i) => ({ body: i, key: 'ann' }));
   for (const node of nodes) {
-    await see('queues', node);
+    await visit('queues', node);
     const row = page.getByRole('row', { name: TUBE });
     await row.getByText('tube', { exact: true }).waitFor();
     await page.getByRole('row', { name: 'new-queue' }).getByRole('link', { name: '3', exact: true }).click();
@@ -116,13 +116,13 @@ tell('every node shows the same queues, plain tubes too, and each of their pages
     await link('Cluster').click();
     await shows('Can tolerate one node failure.');
   }
-  await see(`queues/${encodeURIComponent(TUBE)}/messages`);
+  await visit(`queues/${encodeURIComponent(TUBE)}/messages`);
   await page.getByRole('link', { name: /^msg_/ }).click();
   await shows('a job');
 });
 
-tell('JSON of any shape is shown and edited as it was written', async () => {
-  await see('queues');
+browserTest('JSON of any shape is shown and edited as it was written', async () => {
+  await visit('queues');
   const wrong = await page.evaluate(async (url) => {
     const { exact, read, spread } = await import(url);
     let seed = 7;
@@ -150,32 +150,32 @@ tell('JSON of any shape is shown and edited as it was written', async () => {
   assert.equal(wrong, undefined);
 });
 
-tell('what people write stays text', async () => {
+browserTest('user input is rendered as text', async () => {
   const nasty = '<img src=x onerror=alert(1)><script>alert(2)</script>';
-  await ask('PUT', '/queues/markup', { max_retries: 0, exhausted: 'bury' });
+  await callApi('PUT', '/queues/markup', { max_retries: 0, exhausted: 'bury' });
   await send('markup', 1, () => ({ body: { [nasty]: nasty }, key: nasty, labels: { '<b>': '<i onclick=alert(3)>' } }));
-  await see('queues/markup/messages');
+  await visit('queues/markup/messages');
   await shows('<i onclick=alert(3)>');
   await link('Keys').click();
   await link(nasty).waitFor();
-  const [{ lease_id: lease }] = (await ask('POST', '/queues/markup/pull', {})).messages;
-  await see('busy');
+  const [{ lease_id: lease }] = (await callApi('POST', '/queues/markup/pull', {})).messages;
+  await visit('busy');
   await link(nasty).waitFor();
-  await ask('POST', '/queues/markup/settle', { fail: [{ lease_id: lease, error: nasty }] });
-  await see('queues/markup/messages?state=dead');
+  await callApi('POST', '/queues/markup/settle', { fail: [{ lease_id: lease, error: nasty }] });
+  await visit('queues/markup/messages?state=dead');
   await page.locator('.error', { hasText: nasty }).waitFor();
   await page.getByRole('link', { name: /^msg_/ }).click();
   await page.locator('.json', { hasText: nasty }).waitFor();
-  await see(`queues/${encodeURIComponent(nasty)}/messages/${encodeURIComponent(nasty)}?state=${encodeURIComponent(nasty)}`);
+  await visit(`queues/${encodeURIComponent(nasty)}/messages/${encodeURIComponent(nasty)}?state=${encodeURIComponent(nasty)}`);
   await page.locator('h1', { hasText: nasty }).waitFor();
   assert.equal(await page.locator('img[src=x], main script, main b, main i').count(), 0);
 });
 
-tell('the overview leads with the queues that need attention, and says why', async () => {
-  await ask('PUT', '/queues/ledger', { per_key: { ordered: true }, retry_delay_s: 3_600, retry_delay_max_s: 3_600 });
+browserTest('the overview first lists the queues that need attention, with the reason', async () => {
+  await callApi('PUT', '/queues/ledger', { per_key: { ordered: true }, retry_delay_s: 3_600, retry_delay_max_s: 3_600 });
   await send('ledger', 2, (i) => ({ body: i, key: '<b>ann</b>' }));
   await fail('ledger', 'deadlock');
-  await see('queues?prefix=ledger');
+  await visit('queues?prefix=ledger');
   const attention = page.getByRole('region', { name: 'Needs attention' });
   await attention.getByText(/Key "<b>ann<.b>" is blocked behind msg_\d+, which failed .deadlock./).waitFor();
   await page.getByRole('row', { name: 'ledger' }).getByText('blocked by key').waitFor();
@@ -184,14 +184,14 @@ tell('the overview leads with the queues that need attention, and says why', asy
   await shows(/is blocked behind/);
 });
 
-tell('dead letters count for their source, and one cause is retried in three clicks', async () => {
-  await ask('PUT', '/queues/billing-failed', {});
-  await ask('PUT', '/queues/billing', { max_retries: 0, dead_letter_queue: 'billing-failed' });
+browserTest('dead letters count for their source, and one cause is retried in three clicks', async () => {
+  await callApi('PUT', '/queues/billing-failed', {});
+  await callApi('PUT', '/queues/billing', { max_retries: 0, dead_letter_queue: 'billing-failed' });
   for (const error of ['card 1 declined', 'card 2 declined', 'no account']) {
     await send('billing', 7, (i) => ({ body: i }));
     await fail('billing', error);
   }
-  await see('queues?prefix=billing');
+  await visit('queues?prefix=billing');
   const host = page.getByRole('row', { name: 'billing-failed' });
   await host.getByText('holds dead letters').waitFor();
   assert.equal(await host.locator('[data-label=ready]').textContent(), '0');
@@ -203,17 +203,17 @@ tell('dead letters count for their source, and one cause is retried in three cli
   await causes.filter({ hasText: 'card # declined' }).waitFor({ state: 'detached' });
   await link('no account').click();
   await link('no account ✕').waitFor();
-  const { ready, dead } = await ask('GET', '/queues/billing');
+  const { ready, dead } = await callApi('GET', '/queues/billing');
   assert.deepEqual({ ready, dead }, { ready: 14, dead: 7 });
 });
 
-tell('what a worker has for longest is on top of what is busy', async () => {
+browserTest('in-flight messages are listed with the longest-running first', async () => {
   for (const queue of ['slow', 'quick']) {
-    await ask('PUT', `/queues/${queue}`, {});
+    await callApi('PUT', `/queues/${queue}`, {});
     await send(queue, 1, () => ({ body: queue, key: 'ann' }));
-    await ask('POST', `/queues/${queue}/pull`, { timeout_s: 600 });
+    await callApi('POST', `/queues/${queue}/pull`, { timeout_s: 600 });
   }
-  await see('queues', nodes[2]);
+  await visit('queues', nodes[2]);
   await link('In flight').click();
   const rows = page.locator('tbody tr');
   await rows.nth(1).waitFor();
@@ -223,8 +223,8 @@ tell('what a worker has for longest is on top of what is busy', async () => {
   await shows(/^127\.0\.0\.1, for/);
 });
 
-tell('a schedule is tried out before it is made, and then run, paused, changed and removed', async () => {
-  await see('schedules');
+browserTest('a schedule is previewed, created, run, paused, edited and deleted', async () => {
+  await visit('schedules');
   await shows('No schedules yet');
   await button('New schedule').click();
   await page.getByLabel('Name').fill('report');
@@ -251,7 +251,7 @@ tell('a schedule is tried out before it is made, and then run, paused, changed a
   await shows(/^Every 15 minutes/);
   await button('Resume report').click();
   await page.locator('tbody', { hasText: 'in 1' }).waitFor();
-  const { schedules } = await ask('GET', '/schedules');
+  const { schedules } = await callApi('GET', '/schedules');
   assert.deepEqual(schedules.map((/** @type {any} */ its) => [its.name, its.queue, its.cron, its.paused]), [['report', 'reports', '*/15 * * * *', false]]);
   await link('reports').click();
   await link('Messages').click();
@@ -262,7 +262,7 @@ tell('a schedule is tried out before it is made, and then run, paused, changed a
   await shows('No schedules yet');
 });
 
-tell('cron expressions are said in words, or not at all', async () => {
+browserTest('a cron expression is described in words where possible', async () => {
   const script = readFileSync('crates/http/dashboard/cron.js', 'utf8');
   const { inWords } = await import(`data:text/javascript,${encodeURIComponent(script)}`);
   const all = ['30 9 * * MON-FRI', '@daily', '*/5 8-17 * * *', '0 0 1 * MON', '0 12 * * 0,6', '0 6 3 jan,jul *', '0 */6 * * *', '7 * * * *'];
@@ -280,7 +280,7 @@ tell('cron expressions are said in words, or not at all', async () => {
   assert.deepEqual([all.map(inWords), none.filter(inWords)], [words, []]);
 });
 
-tell('messages go to an address, signed with a secret that is shown once', async () => {
+browserTest('webhooks are signed with a secret that is shown once', async () => {
   /** @type {{id: string, at: string, signature: string, body: string}[]} */
   const received = [];
   let status = 204;
@@ -296,9 +296,9 @@ tell('messages go to an address, signed with a secret that is shown once', async
   await new Promise((resolve) => receiver.listen(0, '127.0.0.1', () => resolve(undefined)));
   try {
     const { port } = /** @type {import('node:net').AddressInfo} */ (receiver.address());
-    await ask('PUT', '/queues/hooks', {});
+    await callApi('PUT', '/queues/hooks', {});
     await send('hooks', 1, () => ({ body: { order: 17 } }));
-    await see('queues/hooks/settings');
+    await visit('queues/hooks/settings');
     await button('Add webhook…').click();
     await page.getByRole('textbox', { name: /^URL/ }).fill('http://10.1.1.1/');
     await button('Save webhook').click();
@@ -333,30 +333,30 @@ tell('messages go to an address, signed with a secret that is shown once', async
     await button('Remove consumer…').click();
     await button('Remove consumer').click();
     await shows(/^Workers pull messages/);
-    assert.equal((await ask('GET', '/queues/hooks')).consumer, undefined);
+    assert.equal((await callApi('GET', '/queues/hooks')).consumer, undefined);
   } finally {
     receiver.close();
   }
 });
 
-tell('every page says when webhooks and schedules stand still, and lets them go on', async () => {
-  await ask('POST', '/outgoing/pause');
-  await see('queues');
+browserTest('every page shows when webhooks and schedules are paused, and can resume them', async () => {
+  await callApi('POST', '/outgoing/pause');
+  await visit('queues');
   await shows('Webhooks and schedules are paused.');
   await button('Resume webhooks and schedules').click();
   await button('Resume webhooks and schedules').waitFor({ state: 'detached' });
-  assert.deepEqual(await ask('GET', '/outgoing'), { state: 'on' });
+  assert.deepEqual(await callApi('GET', '/outgoing'), { state: 'on' });
 });
 
-tell('every page is readable in the dark and in the light, on a phone, and without eyes', async () => {
+browserTest('every page is accessible in dark and light mode, on a phone, and with a screen reader', async () => {
   const axe = readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8');
-  await ask('PUT', '/queues/fit', { max_retries: 0, exhausted: 'bury', history_s: 3_600 });
+  await callApi('PUT', '/queues/fit', { max_retries: 0, exhausted: 'bury', history_s: 3_600 });
   await send('fit', 3, () => ({ body: { order: 7 }, key: 'ann', labels: { kind: 'welcome' } }));
   await fail('fit', 'no such order');
   await send('fit', 1, () => ({ body: 1 }));
-  await ask('POST', '/queues/fit/pull', { timeout_s: 600 });
-  await ask('PUT', '/schedules/fit', { cron: '0 9 * * MON-FRI', queue: 'fit' });
-  const { messages } = await ask('GET', '/queues/fit/dead-letters');
+  await callApi('POST', '/queues/fit/pull', { timeout_s: 600 });
+  await callApi('PUT', '/schedules/fit', { cron: '0 9 * * MON-FRI', queue: 'fit' });
+  const { messages } = await callApi('GET', '/queues/fit/dead-letters');
   const of = ['', '/messages?state=dead', '/messages?state=in_flight', `/messages/${messages[0].id}`, '/search', '/keys', '/settings'];
   const pages = ['queues', 'busy', 'busy/workers', 'schedules', 'cluster', ...of.map((its) => `queues/fit${its}`)];
   /** @type {string[]} */
@@ -370,33 +370,33 @@ tell('every page is readable in the dark and in the light, on a phone, and witho
     const width = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     if (width > 0) found.push(`${what}: ${width} pixels too wide`);
   };
-  await see('queues');
+  await visit('queues');
   await page.evaluate(axe);
   await page.emulateMedia({ colorScheme: 'dark' });
   await page.setViewportSize({ width: 360, height: 740 });
   for (const path of pages) {
-    await see(path);
+    await visit(path);
     await page.locator('tbody tr, .uplot canvas, .settings, .json').first().waitFor();
     await check(`${path}, dark`, {});
   }
   await page.emulateMedia({ colorScheme: 'light' });
   await page.setViewportSize({ width: 1180, height: 740 });
   for (const path of ['queues/fit/messages?state=dead', 'queues/fit/settings', 'schedules']) {
-    await see(path);
+    await visit(path);
     await page.locator('tbody tr, .settings').first().waitFor();
     await check(`${path}, light`, { runOnly: ['color-contrast'] });
   }
   await button('New schedule').click();
   await check('new schedule', {});
   assert.deepEqual(found, []);
-  await ask('DELETE', '/schedules/fit');
+  await callApi('DELETE', '/schedules/fit');
 });
 
-tell('a dead letter is found, read and retried with the keyboard alone', async () => {
-  await ask('PUT', '/queues/letters', { max_retries: 0, exhausted: 'bury' });
+browserTest('a dead letter is found, read and retried with the keyboard alone', async () => {
+  await callApi('PUT', '/queues/letters', { max_retries: 0, exhausted: 'bury' });
   await send('letters', 1, () => ({ body: { order: 7 } }));
   await fail('letters', 'no such order');
-  await see('queues/letters');
+  await visit('queues/letters');
   await link('Messages').waitFor();
   /** @param {string} name */
   const press = async (name) => {
@@ -415,45 +415,45 @@ tell('a dead letter is found, read and retried with the keyboard alone', async (
   await page.getByRole('heading', { name: 'Retried 1 message' }).waitFor();
   await page.keyboard.press('Enter');
   await shows('No dead letters');
-  assert.equal((await ask('GET', '/queues/letters')).ready, 1);
+  assert.equal((await callApi('GET', '/queues/letters')).ready, 1);
 });
 
-tell('whoever looks for what fails finds the queue, the error, and whether a retry has helped', async () => {
-  await ask('PUT', '/queues/patients-dead', {});
-  await ask('PUT', '/queues/patients', { max_retries: 0, dead_letter_queue: 'patients-dead' });
+browserTest('a user can find the failing queue, its error, and the result of a retry', async () => {
+  await callApi('PUT', '/queues/patients-dead', {});
+  await callApi('PUT', '/queues/patients', { max_retries: 0, dead_letter_queue: 'patients-dead' });
   await send('patients', 80, (i) => ({ body: i }));
   await fail('patients', 'no such doctor');
-  await see('queues');
+  await visit('queues');
   await page.getByLabel('Sort').selectOption('most failures first');
   await page.getByRole('row').nth(1).locator('[data-label=failed]').getByRole('link', { name: '80' }).click();
   await shows('no such doctor');
   await button('Retry…').click();
   await button('Retry 80 messages').click();
   await shows('Remaining: 80.');
-  const { messages } = await ask('POST', '/queues/patients/pull', { max: 80 });
-  await ask('POST', '/queues/patients/settle', { ack: messages.map((/** @type {any} */ message) => message.lease_id) });
+  const { messages } = await callApi('POST', '/queues/patients/pull', { max: 80 });
+  await callApi('POST', '/queues/patients/settle', { ack: messages.map((/** @type {any} */ message) => message.lease_id) });
   await shows(/patients has completed 80 messages with 0 failures. Remaining: 0/);
 });
 
-tell('dead letters return from their own queue to where they died', async () => {
-  await ask('PUT', '/queues/morgue', {});
-  await ask('PUT', '/queues/ward', { max_retries: 0, dead_letter_queue: 'morgue' });
+browserTest('dead letters move from a dead-letter queue back to their source', async () => {
+  await callApi('PUT', '/queues/morgue', {});
+  await callApi('PUT', '/queues/ward', { max_retries: 0, dead_letter_queue: 'morgue' });
   await send('ward', 30, (i) => ({ body: i }));
   await fail('ward', 'too late');
   await send('morgue', 1, () => ({ body: 'born here' }));
-  await see('queues/morgue/messages?state=ready');
+  await visit('queues/morgue/messages?state=ready');
   await button('Redrive…').click();
   await button('Redrive 31 messages').click();
   await page.getByRole('heading', { name: 'Redrove 30 messages' }).waitFor();
   await shows('Skipped 1 message');
   await button('Close').click();
-  assert.deepEqual([(await ask('GET', '/queues/ward')).ready, (await ask('GET', '/queues/morgue')).ready], [30, 1]);
+  assert.deepEqual([(await callApi('GET', '/queues/ward')).ready, (await callApi('GET', '/queues/morgue')).ready], [30, 1]);
 });
 
-tell('only what was counted is deleted, and only what the filter fits', async () => {
-  await ask('PUT', '/queues/bulk', {});
+browserTest('only what was counted is deleted, and only what matches the filter', async () => {
+  await callApi('PUT', '/queues/bulk', {});
   await send('bulk', 700, (i) => ({ body: i, labels: { kind: i % 2 ? 'odd' : 'even' } }));
-  await see('queues/bulk/messages?state=ready');
+  await visit('queues/bulk/messages?state=ready');
   await page.getByLabel('Label').fill('kind=odd');
   await page.keyboard.press('Enter');
   await link('kind=odd ✕').waitFor();
@@ -470,13 +470,13 @@ tell('only what was counted is deleted, and only what the filter fits', async ()
   await page.getByRole('heading', { name: 'Deleted 350 messages' }).waitFor();
   await button('Close').click();
   await shows('"late"');
-  assert.equal((await ask('GET', '/queues/bulk')).ready, 351);
+  assert.equal((await callApi('GET', '/queues/bulk')).ready, 351);
 });
 
-tell('long numbers and long bodies stay exact, also in an edited copy', async () => {
-  await ask('PUT', '/queues/exact', {});
+browserTest('long numbers and long bodies stay exact, also in an edited copy', async () => {
+  await callApi('PUT', '/queues/exact', {});
   await send('exact', 1, () => ({ body: 'x'.repeat(131_000) }));
-  await see('queues/exact');
+  await visit('queues/exact');
   await button('Send a message').click();
   await page.getByLabel('Body').fill('{"id": 12345678901234567890123, "price": 1.10}');
   await button('Send').click();
@@ -487,18 +487,18 @@ tell('long numbers and long bodies stay exact, also in an edited copy', async ()
   await button('Edit and send…').click();
   await page.getByLabel('Labels').fill('copy=yes');
   await button('Send').click();
-  await see('queues/exact/messages?state=ready&label.copy=yes');
+  await visit('queues/exact/messages?state=ready&label.copy=yes');
   await shows('"id": 12345678901234567890123');
   await shows('1.10');
-  await see('queues/exact/messages');
+  await visit('queues/exact/messages');
   await page.getByRole('link', { name: /^msg_/ }).first().click();
   await button('Bytes').click();
   await shows('000000  22 78 78');
 });
 
-tell('a tube becomes a queue, and its settings are not overwritten by who looked earlier', async () => {
-  await talk(beanstalkd, `use tube\r\n${put('one')}${put('two')}`, 3);
-  await see('queues/tube');
+browserTest('a tube becomes a queue, and a stale form does not overwrite its settings', async () => {
+  await sendCommands(beanstalkd, `use tube\r\n${put('one')}${put('two')}`, 3);
+  await visit('queues/tube');
   await link('Convert to a queue').click();
   await button('Convert with retries').click();
   await page.getByLabel('Maximum retries').fill('7');
@@ -507,52 +507,52 @@ tell('a tube becomes a queue, and its settings are not overwritten by who looked
   await button('Create queue tube-dead').click();
   await button('Save 2 changes').click();
   await button('No changes').waitFor();
-  const { settings, ready } = await ask('GET', '/queues/tube');
+  const { settings, ready } = await callApi('GET', '/queues/tube');
   assert.deepEqual([settings.max_retries, settings.dead_letter_queue, ready], [7, 'tube-dead', 2]);
   await page.getByLabel('Initial backoff, in seconds').fill('60');
-  await ask('PATCH', '/queues/tube', { retry_delay_s: 9 });
+  await callApi('PATCH', '/queues/tube', { retry_delay_s: 9 });
   await button('Save 1 change').click();
   await shows(/The settings have changed since/);
-  assert.equal((await ask('GET', '/queues/tube')).settings.retry_delay_s, 9);
+  assert.equal((await callApi('GET', '/queues/tube')).settings.retry_delay_s, 9);
   await button('Reload and discard my changes').click();
   await page.waitForFunction(() => /** @type {HTMLInputElement} */ (document.querySelector('[name=retry_delay_s]')).value === '9');
 });
 
-tell('a retention that discards messages is saved only after a confirmation', async () => {
-  await ask('PUT', '/queues/backlog', {});
+browserTest('a retention that discards messages is saved only after a confirmation', async () => {
+  await callApi('PUT', '/queues/backlog', {});
   await send('backlog', 5, (i) => ({ body: i }));
-  await see('queues/backlog/settings');
+  await visit('queues/backlog/settings');
   await page.getByLabel('Retention, in seconds').fill('50');
   await button('Save 1 change').click();
   await shows(/discards 5 messages/);
   await button('Cancel').click();
-  assert.equal((await ask('GET', '/queues/backlog')).settings.retention_s, null);
+  assert.equal((await callApi('GET', '/queues/backlog')).settings.retention_s, null);
   await button('Save 1 change').click();
   await button('Save and discard').click();
   await button('No changes').waitFor();
-  assert.equal((await ask('GET', '/queues/backlog')).settings.retention_s, 50);
+  assert.equal((await callApi('GET', '/queues/backlog')).settings.retention_s, 50);
 });
 
-tell('the outage grace period is editable, and a schedule without its queue shows an error', async () => {
-  await ask('PUT', '/queues/graceful', {});
-  await ask('PUT', '/queues/graceful/consumer', { kind: 'url', url: 'http://127.0.0.1:1/unused' });
-  await see('queues/graceful/settings');
+browserTest('the outage grace period is editable, and a schedule without its queue shows an error', async () => {
+  await callApi('PUT', '/queues/graceful', {});
+  await callApi('PUT', '/queues/graceful/consumer', { kind: 'url', url: 'http://127.0.0.1:1/unused' });
+  await visit('queues/graceful/settings');
   await button('Edit webhook…').click();
   await page.getByLabel('Outage grace period').fill('600');
   await button('Save webhook').click();
   await page.getByRole('dialog').waitFor({ state: 'detached' });
-  assert.equal((await ask('GET', '/queues/graceful')).consumer.outage_grace_s, 600);
-  await ask('PUT', '/schedules/orphan', { cron: '0 0 29 2 *', queue: 'graceful' });
-  await ask('DELETE', '/queues/graceful');
-  await see('schedules');
+  assert.equal((await callApi('GET', '/queues/graceful')).consumer.outage_grace_s, 600);
+  await callApi('PUT', '/schedules/orphan', { cron: '0 0 29 2 *', queue: 'graceful' });
+  await callApi('DELETE', '/queues/graceful');
+  await visit('schedules');
   await shows(/^failing$/);
-  await ask('DELETE', '/schedules/orphan');
+  await callApi('DELETE', '/schedules/orphan');
 });
 
-tell('a queue is paused, resumed, and deleted with its messages only under its name', async () => {
-  await ask('PUT', '/queues/short', {});
+browserTest('a queue is paused, resumed, and deleted with its messages only after its name is typed', async () => {
+  await callApi('PUT', '/queues/short', {});
   await send('short', 20, (i) => ({ body: i }));
-  await see('queues/short');
+  await visit('queues/short');
   await button('Pause').click();
   await page.getByLabel('Minutes').fill('5');
   await page.getByRole('dialog').getByRole('button', { name: 'Pause' }).click();
@@ -566,42 +566,42 @@ tell('a queue is paused, resumed, and deleted with its messages only under its n
   await page.getByLabel('Type short to confirm').fill('short');
   await button('Delete').click();
   await page.getByRole('heading', { name: 'Queues' }).waitFor();
-  await assert.rejects(ask('GET', '/queues/short'), /queue_not_found/);
+  await assert.rejects(callApi('GET', '/queues/short'), /queue_not_found/);
 });
 
-tell('a long queue is deleted in as many requests as it takes', async () => {
-  await ask('PUT', '/queues/long', {});
+browserTest('a long queue is deleted in as many requests as it takes', async () => {
+  await callApi('PUT', '/queues/long', {});
   await send('long', 2, (i) => ({ body: i }));
   // Simulates a large queue, of which each request deletes only a part.
   /** @type {(string | null)[]} */
-  const asked = [];
+  const selections = [];
   let first = '';
   await page.route('**/v1/queues/long?selection=*', async (route) => {
     const url = new URL(route.request().url());
     const selection = url.searchParams.get('selection');
     first ||= selection ?? '';
-    asked.push(selection);
-    const rest = asked.length < 12 ? `rest-${asked.length}` : first;
-    if (asked.length < 13) {
+    selections.push(selection);
+    const rest = selections.length < 12 ? `rest-${selections.length}` : first;
+    if (selections.length < 13) {
       const json = { status: 409, code: 'not_empty', title: 'Queue is not empty', detail: 'some are left', selection: rest };
       return route.fulfill({ status: 409, contentType: 'application/problem+json', json });
     }
     return route.continue();
   });
-  await see('queues/long');
+  await visit('queues/long');
   await button('Delete queue').click();
   await page.getByLabel('Type long to confirm').fill('long');
   await button('Delete').click();
   await page.getByRole('heading', { name: 'Queues' }).waitFor();
   const rests = Array.from({ length: 11 }, (_, i) => `rest-${i + 1}`);
-  assert.deepEqual(asked, [first, ...rests, first]);
-  await assert.rejects(ask('GET', '/queues/long'), /queue_not_found/);
+  assert.deepEqual(selections, [first, ...rests, first]);
+  await assert.rejects(callApi('GET', '/queues/long'), /queue_not_found/);
 });
 
-onCallStories(tell, nodes, beanstalkd);
+onCallTests(browserTest, nodes, beanstalkd);
 
-tell('a token is asked for, kept in its tab, and decides which buttons there are', async () => {
-  await ask('PUT', '/queues/guarded', {});
+browserTest('a token is requested, stored per tab, and determines which buttons are shown', async () => {
+  await callApi('PUT', '/queues/guarded', {});
   await send('guarded', 1, () => ({ body: 1 }));
   // The node requires no token, so the test mocks authentication.
   await page.route('**/v1/**', async (route) => {
@@ -611,7 +611,7 @@ tell('a token is asked for, kept in its tab, and decides which buttons there are
     if (request.headers().authorization !== 'Bearer trl_1_viewer') return problem(401, 'no_token');
     return request.method() === 'GET' ? route.continue() : problem(403, 'not_allowed');
   });
-  await see('queues/guarded');
+  await visit('queues/guarded');
   await page.getByLabel('API token').fill('trl_1_viewer');
   await button('Sign in').click();
   // A denied move may concern the destination queue, so it must not hide this queue's buttons.
@@ -634,10 +634,10 @@ tell('a token is asked for, kept in its tab, and decides which buttons there are
   await page.getByLabel('API token').waitFor();
 });
 
-tell('ten thousand tubes are no more work than fifty', async () => {
+browserTest('10,000 tubes cost no more than 50', async () => {
   const tubes = Array.from({ length: 10_000 }, (_, i) => `use many-${i}\r\n${put('x')}`);
-  await talk(beanstalkd, tubes.join(''), 20_000);
-  await see('queues');
+  await sendCommands(beanstalkd, tubes.join(''), 20_000);
+  await visit('queues');
   await shows('10,0');
   const begin = Date.now();
   await page.reload();
@@ -650,9 +650,9 @@ tell('ten thousand tubes are no more work than fifty', async () => {
   await page.waitForFunction(() => document.querySelectorAll('tbody tr').length === 1);
 });
 
-tell('when the node that one looks at dies, the page says so and leads to the others', async () => {
-  await ask('PUT', '/queues/steady', {});
-  await see('queues/steady', nodes[2]);
+browserTest('when its node dies, the page reports it and links to the other nodes', async () => {
+  await callApi('PUT', '/queues/steady', {});
+  await visit('queues/steady', nodes[2]);
   await page.getByRole('heading', { name: 'steady' }).waitFor();
   await shows('trellis-2');
   process.kill(pids[2], 'SIGKILL');
