@@ -67,7 +67,7 @@ fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
         );
     }
     let (_, longest) = print_summary("gap after kill -9 of the leader", &mut gaps);
-    // The target is one second. The bound is looser because the machine may be busy with a build.
+    // The target is one second. The bound is looser because it applies to the slowest round.
     assert_latency_below(longest, Duration::from_secs(5));
 }
 

@@ -49,6 +49,6 @@ fn the_leader_is_partitioned_and_clients_of_other_nodes_only_see_a_pause() {
         assert_eq!(Roles::discover_among(&all).leader, new_roles.leader);
     }
     let (_, longest) = print_summary("gap after the leader was partitioned", &mut gaps);
-    // The target is a median of 2.5 s. The bound is looser because the machine may be busy with a build.
+    // The target is a median of 2.5 s. The bound is looser because it applies to the slowest round.
     assert_latency_below(longest, Duration::from_secs(8));
 }
