@@ -61,7 +61,7 @@ const SUITES: &[Suite] = &[
     Suite::tests(
         "processes",
         &["trellis-tests"],
-        "binary(=e2e) & test(/(^|::)(failover|checked)::/)",
+        "binary(=e2e) & test(/^cluster::(failover|checked)::/)",
     )
     .with_server(),
 ];
