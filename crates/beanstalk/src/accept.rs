@@ -1,15 +1,14 @@
 //! The accept loop of one listener, and the checks that a connection must pass before it gets a session.
 
-use std::{fs, io, net::IpAddr, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use tokio::{net::TcpStream, time::sleep};
 use tokio_util::sync::CancellationToken;
 use trellis_tls::HandshakePool;
 
 use crate::{
     connection::{self, Connection},
-    frontend::FrontendContext,
+    context::FrontendContext,
     listener::Listener,
     node_handle::NodeHandle,
     proxy::{self, HeaderError},
@@ -164,26 +163,4 @@ fn is_connection_error(error: &io::Error) -> bool {
             | io::ErrorKind::ConnectionReset
             | io::ErrorKind::Interrupted
     )
-}
-
-/// A file descriptor kept in reserve. When the process has no other, releasing it allows one connection to be accepted
-/// and closed.
-#[derive(Debug)]
-pub(crate) struct SpareDescriptor(Mutex<Option<fs::File>>);
-
-impl SpareDescriptor {
-    pub(crate) fn new() -> Self {
-        Self(Mutex::new(fs::File::open("/dev/null").ok()))
-    }
-
-    fn release(&self) -> bool {
-        self.0.lock().take().is_some()
-    }
-
-    fn reacquire(&self) {
-        let mut spare = self.0.lock();
-        if spare.is_none() {
-            *spare = fs::File::open("/dev/null").ok();
-        }
-    }
 }

@@ -10,23 +10,22 @@
 //! connection's task only the bytes that the socket does not accept, bodies that are on disk, and TLS encryption.
 
 mod accept;
-mod allowance;
 mod connection;
+mod context;
 mod encode;
 mod error_replies;
 mod frontend;
-mod large_bodies;
+mod limits;
 mod listener;
-mod memory_budget;
 mod node_handle;
-mod outbox;
 mod proxy;
+mod settings;
 mod socket;
 mod stats;
-mod write_buffer;
 
 pub use error_replies::ErrorReplies;
-pub use frontend::{Frontend, FrontendSettings, KeepAlive, serve_streams};
+pub use frontend::{Frontend, serve_streams};
 pub use listener::{BindError, Listen};
 pub use node_handle::{NodeHandle, SessionHandle};
-pub use socket::Stream;
+pub use settings::FrontendSettings;
+pub use socket::{KeepAlive, Stream};

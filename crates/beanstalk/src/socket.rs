@@ -7,6 +7,7 @@ use std::{
     net::Shutdown,
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use bytes::BytesMut;
@@ -17,8 +18,6 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 use trellis_tls::TlsSocket;
-
-use crate::frontend::KeepAlive;
 
 /// A simulated client connection. As with a socket, at most one task waits for each kind of readiness at a time.
 pub trait Stream: fmt::Debug + Send + Sync + 'static {
@@ -241,6 +240,40 @@ impl Socket {
 /// `quit` gets a reset.
 const DISCARD_BYTES_PER_READ: usize = 16 * 1024;
 const DISCARD_READS_MAX: usize = 64;
+
+/// The TCP keepalive settings that detect vanished clients (design 7.7).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeepAlive {
+    /// The idle time before the first probe, in whole seconds.
+    pub idle: Duration,
+    /// The time between probes, in whole seconds.
+    pub interval: Duration,
+    /// The number of unanswered probes that ends the connection.
+    pub probes: u32,
+    /// How long sent data may stay unacknowledged, or the client's receive window closed. It is raised if the probes
+    /// take longer.
+    pub user_timeout: Duration,
+}
+
+impl KeepAlive {
+    /// Returns the value for `TCP_USER_TIMEOUT`. When that option is set, Linux uses it instead of the probe count (see
+    /// tcp(7)), so it must cover all probes.
+    fn disconnect_timeout(&self) -> Duration {
+        let probe_timeout = self.idle + self.interval * self.probes;
+        self.user_timeout.max(probe_timeout)
+    }
+}
+
+impl Default for KeepAlive {
+    fn default() -> Self {
+        Self {
+            idle: Duration::from_secs(15),
+            interval: Duration::from_secs(5),
+            probes: 3,
+            user_timeout: Duration::from_secs(30),
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -12,8 +12,8 @@ use tonic::Status;
 
 use crate::{
     Position, StateStore,
-    inbound::stopped_status,
     raft::{LogId, RaftVote, StateMachine, TypeConfig},
+    status::stopped_status,
 };
 
 /// Compares the log IDs in a leader's request with the last entry that this node knows to be committed.

@@ -1,6 +1,6 @@
 //! Terminates the process after a disk failure (design 10.7).
 
-use std::{fmt::Display, sync::OnceLock};
+use std::{fmt::Display, io, sync::OnceLock};
 
 type FailStopHook = Box<dyn Fn(&str) + Send + Sync>;
 
@@ -30,4 +30,10 @@ pub fn fail_stop(reason: impl Display) {
             std::process::exit(FAIL_STOP_EXIT_CODE);
         }
     }
+}
+
+/// Treats an error of the state store as a disk failure, which stops the process.
+pub(crate) fn stop_on_error(operation: &str, error: io::Error) -> io::Error {
+    fail_stop(format_args!("{operation}: {error}"));
+    error
 }

@@ -20,10 +20,12 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt, future, stream, stream::BoxStream};
+use futures::{
+    Stream, StreamExt, future,
+    stream::{self, BoxStream},
+};
 use openraft::{
     Raft,
-    errors::Fatal,
     raft::{
         AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
         VoteRequest, VoteResponse,
@@ -43,7 +45,8 @@ use crate::{
         AppliedState, Entry, LogId, StateMachine, TypeConfig, log_id_from_pb, log_id_to_pb,
         vote_from_pb, vote_to_pb,
     },
-    snapshot_receive::{self, DownloadState, SharedSpaceError},
+    snapshot::receive::{self, DownloadState, SharedSpaceError},
+    status::{missing_field, stopped_status},
 };
 
 /// The receiving end of Raft's RPCs, independent of the transport. Clones share their state.
@@ -319,7 +322,7 @@ impl RaftInbound {
         let lock_result = self.0.download_state.clone().try_lock_owned();
         let download_guard =
             lock_result.map_err(|_| Status::unavailable("another snapshot is being received"))?;
-        Ok(snapshot_receive::receive(
+        Ok(receive::receive(
             self.0.commit_guard.clone(),
             self.0.applied.clone(),
             download_guard,
@@ -381,29 +384,6 @@ fn decode_vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfi
     let mut decoded = VoteRequest::new(vote, log_id_from_pb(request.last_log));
     decoded.leadership_transfer = request.leadership_transfer;
     Ok(decoded)
-}
-
-pub(crate) fn missing_field(field: &str) -> Status {
-    Status::invalid_argument(format!("the request lacks {field}"))
-}
-
-pub(crate) fn stopped_status(error: impl Into<StopReason>) -> Status {
-    Status::unavailable(format!("raft has stopped: {}", error.into().0))
-}
-
-/// The text of an error that means that Raft has stopped. openraft has several types for this.
-pub(crate) struct StopReason(String);
-
-impl From<Fatal<TypeConfig>> for StopReason {
-    fn from(error: Fatal<TypeConfig>) -> Self {
-        Self(error.to_string())
-    }
-}
-
-impl From<openraft::errors::RaftError<TypeConfig>> for StopReason {
-    fn from(error: openraft::errors::RaftError<TypeConfig>) -> Self {
-        Self(error.to_string())
-    }
 }
 
 #[cfg(test)]

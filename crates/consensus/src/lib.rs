@@ -6,7 +6,6 @@
 //! imports its types from [`raft`]. Batches remain opaque bytes until they are applied. See design 3, 5, 8, 10, 12,
 //! 14, 15.
 
-mod acks;
 mod blocking;
 mod clocks;
 mod committed;
@@ -28,8 +27,10 @@ mod read_index;
 mod role;
 mod service;
 mod settings;
-mod snapshot_receive;
+mod snapshot;
+mod status;
 mod storage;
+#[cfg(feature = "testing")]
 pub mod testing;
 mod transport;
 

@@ -52,11 +52,6 @@ impl Membership {
         self.voters.iter().any(|node_set| node_set.contains(&node))
     }
 
-    /// Returns whether a change of voters is in progress.
-    pub fn is_joint(&self) -> bool {
-        self.voters.len() > 1
-    }
-
     /// Returns the union of the sets of voters.
     pub fn all_voters(&self) -> BTreeSet<NodeId> {
         self.voters.iter().flatten().copied().collect()

@@ -20,7 +20,7 @@ use tokio::{
     time::timeout,
 };
 use tonic::transport::server::{Connected, TcpIncoming};
-use trellis_tls::{RateLimitedLog, TlsMode};
+use trellis_tls::{Duplex, RateLimitedLog, TlsMode};
 use trellis_types::AllowList;
 
 use crate::dns::DnsCache;
@@ -145,9 +145,6 @@ async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     stream.set_nodelay(true)?;
     Ok(stream)
 }
-
-trait Duplex: AsyncRead + AsyncWrite + Send {}
-impl<S: AsyncRead + AsyncWrite + Send> Duplex for S {}
 
 /// A connection between two nodes, over any transport.
 pub struct PeerStream(Pin<Box<dyn Duplex>>);

@@ -3,7 +3,7 @@
 //! The format number follows the feature level of the stored state. An older binary therefore rejects a directory whose
 //! rows it would misread, but can still open one whose level has not risen (design 13.3).
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -205,16 +205,16 @@ pub(crate) fn lock(dir: &Path) -> Result<DirLock, OpenError> {
         .write(true)
         .open(dir.join("LOCK"))
         .map_err(io_error)?;
-    match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
+    match file.try_lock() {
         Ok(()) => Ok(DirLock { _file: file }),
-        Err(error) if error == rustix::io::Errno::WOULDBLOCK => Err(OpenError::InUse {
+        Err(TryLockError::WouldBlock) => Err(OpenError::InUse {
             dir: dir.to_owned(),
             pid: fs::read_to_string(dir.join("pid"))
                 .ok()
                 .map(|text| text.trim().to_owned())
                 .filter(|text| !text.is_empty()),
         }),
-        Err(error) => Err(io_error(error.into())),
+        Err(TryLockError::Error(error)) => Err(io_error(error)),
     }
 }
 
@@ -270,7 +270,19 @@ pub(crate) fn remove_dir_if_exists(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use rustix::fs::{FlockOperation, flock};
+
     use super::*;
+
+    /// Earlier releases call `flock` directly, and `File::try_lock` does not promise to keep using it.
+    #[test]
+    fn the_lock_excludes_earlier_releases() {
+        let dir = tempfile::tempdir().unwrap();
+        let _lock = lock(dir.path()).unwrap();
+        let file = File::open(dir.path().join("LOCK")).unwrap();
+        let result = flock(&file, FlockOperation::NonBlockingLockExclusive);
+        assert_eq!(result, Err(rustix::io::Errno::WOULDBLOCK));
+    }
 
     #[test]
     fn a_foreign_directory_is_rejected_before_anything_is_written() {

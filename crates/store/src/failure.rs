@@ -11,12 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use crate::{Quarantine, StoreOptions};
-
-/// The hook that a store calls, with the reason, at its first failure. It normally ends the process.
-///
-/// The default is [`trellis_consensus::fail_stop`]. Tests install a hook that returns.
-pub type FailStop = Arc<dyn Fn(&str) + Send + Sync>;
+use crate::{FailStop, Quarantine, StoreOptions};
 
 /// Records the first failure of a store, after which the log and the state accept no more writes. Clones share the same
 /// state.

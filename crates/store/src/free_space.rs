@@ -3,19 +3,13 @@
 use std::io;
 use std::path::Path;
 
-/// The free and total space of a file system, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FreeSpace {
-    /// The space that is available to this process, which excludes the blocks reserved for root.
-    pub free: u64,
-    pub total: u64,
-}
+use trellis_types::DiskSpace;
 
 /// Returns the space of the file system that contains `dir`. Every node reports its free space to the leader (design
 /// 11.5).
-pub fn free_space(dir: &Path) -> io::Result<FreeSpace> {
+pub fn free_space(dir: &Path) -> io::Result<DiskSpace> {
     let stats = rustix::fs::statvfs(dir)?;
-    Ok(FreeSpace {
+    Ok(DiskSpace {
         free: stats.f_bavail.saturating_mul(stats.f_frsize),
         total: stats.f_blocks.saturating_mul(stats.f_frsize),
     })

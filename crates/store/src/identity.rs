@@ -4,7 +4,6 @@
 //! with the votes and entries. See design 7.2 and 12.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -15,7 +14,7 @@ use trellis_types::{Epoch, NodeId};
 use crate::codec;
 use crate::failure::FailureLatch;
 use crate::log::{LogEngine, LogOp, LogStore};
-use crate::{IdentityError, OpenError, Store, StoreOptions};
+use crate::{IdentityError, OpenError};
 
 /// The identity of this node, as stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,8 +172,8 @@ impl IdentityStore {
         Ok(())
     }
 
-    /// Binds the node to `cluster` regardless of its current binding. See [`bind_copy`].
-    fn rebind(&self, cluster: ClusterId) -> io::Result<()> {
+    /// Binds the node to `cluster` regardless of its current binding. See [`crate::bind_copy`].
+    pub(crate) fn rebind(&self, cluster: ClusterId) -> io::Result<()> {
         self.update(|identity| {
             identity.cluster = Some(cluster);
             identity.former_address = None;
@@ -224,26 +223,6 @@ impl IdentityStore {
         *current = updated.clone();
         Ok(updated)
     }
-}
-
-/// Binds the node in a copied data directory to `cluster`, keeping all its data. The directory must not be in use.
-///
-/// If this is done to the copies of all members, they form a separate cluster that can run alongside the original.
-pub fn bind_copy(dir: &Path, cluster: ClusterId) -> Result<(), OpenError> {
-    if !dir.join("log").exists() {
-        return Err(OpenError::NoNode {
-            dir: dir.to_owned(),
-        });
-    }
-    let store = Store::open(dir, StoreOptions::default())?;
-    store
-        .identity_store
-        .rebind(cluster)
-        .map_err(|source| OpenError::Io {
-            action: "cannot bind the node in",
-            dir: dir.to_owned(),
-            source,
-        })
 }
 
 fn write(engine: &dyn LogEngine, identity: &StoredIdentity) -> io::Result<()> {

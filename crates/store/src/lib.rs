@@ -45,19 +45,18 @@ pub use backup::{
     contains_node, find_trailer, load_backup, restore,
 };
 pub use error::{IdentityError, OpenError};
-pub use failure::FailStop;
-pub use free_space::{FreeSpace, free_space};
-pub use identity::{IdentityStore, StoredIdentity, bind_copy};
+pub use free_space::free_space;
+pub use identity::{IdentityStore, StoredIdentity};
 pub use log::{LogEngine, LogOp, LogReader, LogStore};
 pub use member_list::{ListedMember, is_only_voter, write_member_list};
 pub use metrics::{LogMetrics, StateMetrics};
-pub use options::{LogOptions, StateOptions, StoreOptions};
+pub use options::{FailStop, LogOptions, StateOptions, StoreOptions};
 pub use quarantine::{
     Quarantine, QuarantineKind, has_evidence, is_being_rebuilt, rebuild, rebuild_at_next_start,
 };
 pub use recover::OfflineReplica;
 pub use state::{BackupMetadata, BackupPoint, RocksStateStore};
-pub use store::{OpenStore, Store};
+pub use store::{OpenStore, Store, bind_copy};
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use trellis_types::limits;
 
-use crate::FailStop;
+/// The hook that a store calls, with the reason, at its first failure. It normally ends the process.
+///
+/// The default is [`trellis_consensus::fail_stop`]. Tests install a hook that returns.
+pub type FailStop = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// The settings of a store. The defaults are the production values, before scaling to the memory and the volume.
 #[derive(Clone)]

@@ -4,14 +4,18 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use trellis_rpc::ClusterId;
+
 use crate::data_dir::{self, DirLock};
 use crate::failure::FailureLatch;
 use crate::free_space::free_space;
 use crate::identity::{IdentityStore, StoredIdentity};
 use crate::log::{LogEngine, LogStore, SegmentLog};
+use crate::permissions;
+use crate::quarantine;
 use crate::state::{CurrentFile, RocksStateStore};
 use crate::watermarks::Watermarks;
-use crate::{OpenError, Quarantine, QuarantineKind, StoreOptions, permissions, quarantine};
+use crate::{OpenError, Quarantine, QuarantineKind, StoreOptions};
 
 /// The entry point for opening a node's data directory.
 pub struct Store;
@@ -232,4 +236,24 @@ fn check_log_matches_state(
 
 fn format_index(index: Option<u64>) -> String {
     index.map_or("none".to_owned(), |index| index.to_string())
+}
+
+/// Binds the node in a copied data directory to `cluster`, keeping all its data. The directory must not be in use.
+///
+/// If this is done to the copies of all members, they form a separate cluster that can run alongside the original.
+pub fn bind_copy(dir: &Path, cluster: ClusterId) -> Result<(), OpenError> {
+    if !dir.join("log").exists() {
+        return Err(OpenError::NoNode {
+            dir: dir.to_owned(),
+        });
+    }
+    let store = Store::open(dir, StoreOptions::default())?;
+    store
+        .identity_store
+        .rebind(cluster)
+        .map_err(|source| OpenError::Io {
+            action: "cannot bind the node in",
+            dir: dir.to_owned(),
+            source,
+        })
 }

@@ -13,7 +13,10 @@ use rustls::{
     pki_types::ServerName,
 };
 
-use crate::{certificates::parse_certificates, crypto_provider, describe, outgoing};
+use crate::{
+    certificates::{describe, parse_certificates},
+    crypto_provider, outgoing,
+};
 
 /// Performs a blocking handshake with `host`. It trusts the CAs in the file `ca`, or by default those of the system.
 pub fn connect_blocking(

@@ -5,13 +5,11 @@
 
 mod certificates;
 mod client;
-mod describe;
 mod handshake_pool;
 mod limited_log;
 mod metrics;
 mod outgoing;
 mod peers;
-mod pem;
 mod reload;
 mod secret;
 mod self_signed;
@@ -20,16 +18,16 @@ mod socket;
 mod stream;
 
 pub use certificates::crypto_provider;
+pub use certificates::pem::normalize_pem;
 pub use client::{connect_blocking, handshake_failure};
 pub use handshake_pool::HandshakePool;
 pub use limited_log::RateLimitedLog;
 pub use metrics::{PortMetrics, PortMonitor};
 pub use outgoing::{outgoing, outgoing_without_roots};
 pub use peers::{HandshakeError, PeerTls};
-pub use pem::normalize_pem;
 pub use reload::Reloadable;
 pub use rustls::ClientConfig;
 pub use secret::{constant_time_eq, hmac_sha256, sha256};
 pub use server::{ClientCertificates, ServerTls, starts_with_tls};
 pub use socket::TlsSocket;
-pub use stream::{ServerStream, TlsMode};
+pub use stream::{Duplex, ServerStream, TlsMode};

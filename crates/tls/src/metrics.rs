@@ -9,7 +9,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use crate::{Reloadable, describe};
+use crate::{Reloadable, certificates::describe};
 
 /// Tracks the certificate status and the handshake counts of one port. Clones share the counters.
 #[derive(Clone)]

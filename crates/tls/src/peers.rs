@@ -33,8 +33,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::{
     PortMonitor, Reloadable,
-    certificates::{self, CertifiedPair, TrustedCas},
-    describe,
+    certificates::{self, CertifiedPair, TrustedCas, describe},
     metrics::Expiring,
 };
 

@@ -13,7 +13,7 @@ use rustls::{
     server::ParsedCertificate,
 };
 
-use crate::describe;
+use crate::certificates::describe;
 
 /// A verifier that accepts what `inner` accepts, and also a CA certificate in `trusted` if it is within its validity
 /// period and matches the server's name.

@@ -18,8 +18,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use crate::{
     PortMonitor, RateLimitedLog, Reloadable,
-    certificates::{self, crypto_provider},
-    describe,
+    certificates::{self, crypto_provider, describe},
     metrics::Expiring,
 };
 

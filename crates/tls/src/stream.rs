@@ -61,18 +61,19 @@ impl TlsMode {
     }
 }
 
-trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
+/// A byte stream in both directions, with or without TLS, as a single trait that can be boxed.
+pub trait Duplex: AsyncRead + AsyncWrite + Send {}
+impl<S: AsyncRead + AsyncWrite + Send> Duplex for S {}
 
 /// An HTTP client's connection, with or without TLS. The handshake runs during the first read or write, so that it does
 /// not delay the accept loop.
 pub struct ServerStream(StreamState, Arc<AtomicBool>);
 
-type Handshaking = dyn Future<Output = io::Result<Box<dyn Duplex>>> + Send;
+type Handshaking = dyn Future<Output = io::Result<Box<dyn Duplex + Unpin>>> + Send;
 
 enum StreamState {
     Handshaking(Pin<Box<Handshaking>>),
-    Ready(Box<dyn Duplex>),
+    Ready(Box<dyn Duplex + Unpin>),
     /// The handshake has failed. Its future must not be polled again, although callers may still flush and shut down
     /// the stream.
     Failed,
@@ -102,7 +103,10 @@ impl ServerStream {
     }
 
     /// Drives the handshake to completion, and returns the stream to read and write.
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Duplex>>> {
+    fn poll_ready(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<Pin<&mut (dyn Duplex + Unpin)>>> {
         if let StreamState::Handshaking(handshake) = &mut self.0 {
             let result = ready!(handshake.as_mut().poll(context));
             self.0 = StreamState::Failed;
@@ -123,7 +127,7 @@ async fn negotiate(
     tls: &ServerTls,
     required: bool,
     is_tls: &AtomicBool,
-) -> io::Result<Box<dyn Duplex>> {
+) -> io::Result<Box<dyn Duplex + Unpin>> {
     let uses_tls = starts_with_tls(&stream).await?;
     is_tls.store(uses_tls == Some(true), Ordering::Relaxed);
     match uses_tls {

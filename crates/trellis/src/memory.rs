@@ -119,7 +119,7 @@ mod tests {
         );
         for (path, text) in files.iter().chain([&meminfo]) {
             let path = root.path().join(path);
-            fs::create_dir_all(path.parent().expect("a folder")).expect("a directory");
+            fs::create_dir_all(path.parent().expect("a parent directory")).expect("a directory");
             fs::write(path, text).expect("a file");
         }
         available_under(root.path())

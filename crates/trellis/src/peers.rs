@@ -5,9 +5,9 @@ use trellis_node::membership::{SurveyResponse, survey};
 use trellis_types::NodeId;
 
 use crate::{
+    config::settings::Settings,
     exit::{Exit, Failure},
     serve::security::PortSecurity,
-    settings::Settings,
 };
 
 /// Each queried member, with its response or the reason why there was none.

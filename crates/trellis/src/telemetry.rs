@@ -19,8 +19,8 @@ use tracing_subscriber::{
 };
 
 use crate::{
+    config::settings::Settings,
     exit::{Exit, Failure},
-    settings::Settings,
 };
 
 /// Whether error messages outside the log are printed as JSON.

@@ -5,31 +5,25 @@
 //! of at most `IMPORT_JOBS_IN_FLIGHT_MAX`, which limits how many one interruption can duplicate. The report lists the
 //! possible duplicates, and a progress file carries that list across runs.
 
-mod backup_file;
-mod binlog_dir;
 mod client;
 mod copier;
 mod delays;
 mod endpoint;
-mod file_source;
 mod from_file;
 mod job;
 mod live;
-mod managed;
 mod progress_file;
 mod report;
-mod restore;
 mod rows;
 mod source;
 mod target;
-mod target_api;
-mod to_backup;
-mod to_binlog;
 
 use crate::{
     args::{ExportArgs, ImportArgs},
     exit::{Exit, Failure},
 };
+use source::{backup_file, binlog_dir};
+use target::to_binlog;
 
 /// Runs `trellis import` from a server, a binlog directory or a backup.
 pub(crate) fn import(args: &ImportArgs) -> Result<(), Failure> {

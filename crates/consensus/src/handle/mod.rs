@@ -18,10 +18,9 @@ use std::{
 
 use futures::FutureExt as _;
 use openraft::{
-    Instant, Raft, RaftLogReader, ReadPolicy, StorageHelper,
+    Instant, Raft, ReadPolicy,
     async_runtime::watch::WatchReceiver,
     errors::{LinearizableReadError, RaftError},
-    storage::{RaftLogStorage, RaftStateMachine},
 };
 use tokio::{sync::watch, time::timeout};
 use trellis_queue::Machine;
@@ -29,21 +28,17 @@ use trellis_rpc::pb::raft_server::RaftServer;
 use trellis_types::NodeId;
 
 use crate::{
-    ApplyObserver, BuildError, ClockSource, ConsensusSettings, Elapsed, Membership, Payload,
-    PeerProgress, Position, Proposal, ProposeError, RaftInbound, RaftMetrics, RaftService,
-    ReadError, Role, StateStore, Transport, UnsupportedLevelError, VoterClock,
-    acks::AckTracker,
+    ClockSource, ConsensusSettings, Elapsed, Membership, Payload, PeerProgress, Position, Proposal,
+    ProposeError, RaftInbound, RaftMetrics, RaftService, ReadError, Role, StateStore,
+    UnsupportedLevelError, VoterClock,
     clocks::ElectionClocks,
-    committed::CommitGuard,
     feature_level,
-    raft::{
-        AddressBook, AppliedState, LeaderId, NetworkFactory, RaftVote, Responder, StateMachine,
-        TypeConfig,
-    },
-    read_index::ReadIndexBatcher,
+    raft::{AddressBook, AppliedState, LeaderId, RaftVote, Responder, StateMachine, TypeConfig},
+    read_index::{AckTracker, ReadIndexBatcher},
 };
 
 mod membership;
+mod startup;
 mod watchers;
 
 /// This node's Raft instance. Clones share it.
@@ -79,111 +74,6 @@ struct RecoveredState {
 }
 
 impl Consensus {
-    /// Loads the state and the log, and replays the committed entries that the stored state lacks. Raft's tasks do not
-    /// run, and its messages are rejected, until [`Self::run`] is called.
-    pub async fn build(
-        settings: ConsensusSettings,
-        me: NodeId,
-        mut log: impl RaftLogStorage<TypeConfig>,
-        state: Arc<dyn StateStore>,
-        transport: Arc<dyn Transport>,
-        observer: Box<dyn ApplyObserver>,
-    ) -> Result<Self, BuildError> {
-        let storage_error = |error: &dyn std::fmt::Display| BuildError::Storage(error.to_string());
-        let config = Arc::new(settings.to_raft().map_err(BuildError::Settings)?);
-
-        let mut machine =
-            StateMachine::open(state.clone(), observer).map_err(|error| storage_error(&error))?;
-        let recovered = read_recovered_state(me, &mut log, &mut machine).await?;
-        // Entries that were found at startup are durable, so the store may write the state up to the last one.
-        if let Some(last) = recovered.last_log {
-            state.log_flushed(last.index);
-        }
-
-        let committed = log
-            .read_committed()
-            .await
-            .map_err(|error| storage_error(&error))?;
-        let committed = committed.max(recovered.applied.map(Into::into));
-
-        let applied = machine.applied();
-        let clocks = Arc::new(ElectionClocks::default());
-        let acks = Arc::new(AckTracker::default());
-        let addresses = AddressBook::default();
-        // Members can announce new addresses before Raft runs, so the address book needs the membership now. A new node
-        // has none yet.
-        if let Ok(membership) = recovered.membership.to_stored() {
-            addresses.set_membership(&membership);
-        }
-        let state_diverged = Arc::new(AtomicBool::new(false));
-        let network = NetworkFactory {
-            me,
-            settings,
-            transport,
-            clocks: clocks.clone(),
-            acks: acks.clone(),
-            addresses: addresses.clone(),
-            state_diverged: state_diverged.clone(),
-            config_index: applied.config_index.subscribe(),
-        };
-        // The replay blocks forever at an entry that raises the feature level beyond this binary's, so wait for that
-        // case too.
-        let raft = tokio::select! {
-            built = Raft::build(me, config, network, log, machine) => {
-                built.map_err(|error| storage_error(&error))?
-            }
-            level_error = feature_level::wait_for_unsupported(applied.unsupported_level.subscribe()) => return Err(level_error.into()),
-        };
-        let commit_guard = CommitGuard {
-            raft: raft.clone(),
-            store: state.clone(),
-            committed_at_start: committed,
-        };
-        let inbound = RaftInbound::new(
-            me,
-            commit_guard,
-            clocks.clone(),
-            state_diverged.clone(),
-            applied.clone(),
-            settings.snapshot_stall_timeout,
-        );
-        Ok(Self(Arc::new(Inner {
-            me,
-            settings,
-            raft,
-            inbound,
-            applied,
-            store: state,
-            clocks,
-            acks,
-            addresses,
-            read_batcher: ReadIndexBatcher::default(),
-            role: watch::Sender::new(Role::Stopped),
-            recovered,
-            started: AtomicBool::new(false),
-            state_diverged,
-        })))
-    }
-
-    /// Starts Raft and begins to accept its messages. Later calls have no effect.
-    pub fn run(&self) {
-        if self.0.started.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        self.0.raft.run();
-        self.0.inbound.set_running(true);
-        tokio::spawn(watchers::watch_role(self.clone()));
-        tokio::spawn(watchers::send_heartbeats(
-            self.0.raft.clone(),
-            self.0.role.subscribe(),
-            self.0.settings.heartbeat,
-        ));
-        tokio::spawn(watchers::watch_log(
-            self.0.raft.clone(),
-            self.0.store.clone(),
-        ));
-    }
-
     /// Records that the member `id` has announced `address` (`host:port`). Raft uses it instead of the membership's
     /// address until a later membership changes that member's record. Returns whether the address in use has changed.
     pub fn on_address_announced(&self, id: NodeId, address: &str) -> bool {
@@ -514,42 +404,4 @@ impl Consensus {
         let _ = self.0.raft.shutdown().await;
         self.0.role.send_replace(Role::Stopped);
     }
-}
-
-/// Reads the vote, the log's bounds and the membership before openraft takes ownership of the log and the state
-/// machine.
-async fn read_recovered_state(
-    me: NodeId,
-    log: &mut impl RaftLogStorage<TypeConfig>,
-    machine: &mut StateMachine,
-) -> Result<RecoveredState, BuildError> {
-    let storage_error = |error: &dyn std::fmt::Display| BuildError::Storage(error.to_string());
-    let state = log
-        .get_log_state()
-        .await
-        .map_err(|error| storage_error(&error))?;
-    let mut reader = log.get_log_reader().await;
-    let vote = reader
-        .read_vote()
-        .await
-        .map_err(|error| storage_error(&error))?;
-    let membership = StorageHelper::new(log, machine)
-        .with_id(me)
-        .get_membership()
-        .await
-        .map_err(|error| storage_error(&error))?;
-    let (applied, _) = machine
-        .applied_state()
-        .await
-        .map_err(|error| storage_error(&error))?;
-    // The state can be ahead of the log if the node crashed after installing a snapshot and before purging the log up
-    // to it.
-    let last_log = state.last_log_id.max(applied);
-    Ok(RecoveredState {
-        vote,
-        last_log: last_log.map(Into::into),
-        applied: applied.map(Into::into),
-        purged: state.last_purged_log_id.map(Into::into),
-        membership: Membership::from(&**membership.effective()),
-    })
 }

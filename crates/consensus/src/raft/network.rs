@@ -33,7 +33,7 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::{
     sync::{oneshot, watch},
-    time::{Instant, timeout},
+    time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use trellis_rpc::pb::{self, append_reply::Reply, snapshot_reply::Reply as SnapshotReply};
@@ -41,15 +41,15 @@ use trellis_types::NodeId;
 
 use super::{
     AddressBook, LogId, MemberInfo, RaftVote, SnapshotHandle, TypeConfig,
+    append_replies::{ReplyReader, SentRequest},
     commit_notices::{self, FollowerHints},
-    convert, log_id_to_pb,
-    snapshot_send::read_parts,
-    state_machine::RaftSnapshot,
-    vote_to_pb,
+    convert, log_id_to_pb, vote_to_pb,
 };
 use crate::{
-    ConsensusSettings, Member, Transport, TransportError, TransportResult, acks::AckTracker,
+    ConsensusSettings, Member, Transport, TransportError, TransportResult,
     clocks::ElectionClocks,
+    read_index::AckTracker,
+    snapshot::{handle::RaftSnapshot, send::read_parts},
 };
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -294,69 +294,6 @@ impl PeerConnection {
             }
         });
         Ok(Box::pin(results))
-    }
-}
-
-/// The term and send time of a request that awaits its reply.
-#[derive(Clone, Copy)]
-struct SentRequest {
-    term: u64,
-    /// Taken just before the request was sent.
-    sent_at: Instant,
-}
-
-impl SentRequest {
-    fn now(request: &pb::AppendRequest) -> Self {
-        Self {
-            term: request.vote.map_or(0, |vote| vote.term),
-            sent_at: Instant::now(),
-        }
-    }
-}
-
-/// Matches the replies on an append stream with their requests.
-struct ReplyReader {
-    replies: futures::stream::BoxStream<'static, TransportResult<pb::AppendReply>>,
-    /// The requests that await a reply, oldest first.
-    inflight: Arc<Mutex<VecDeque<SentRequest>>>,
-    follower: watch::Sender<FollowerHints>,
-}
-
-impl ReplyReader {
-    /// Returns the next reply and its request, or `None` at the end of the stream.
-    ///
-    /// This times out if a request is outstanding at the end of two consecutive periods of `limit` without a reply. A
-    /// stream with no outstanding request never times out.
-    async fn next(
-        &mut self,
-        limit: Duration,
-    ) -> Option<TransportResult<(pb::AppendReply, SentRequest)>> {
-        let mut was_waiting = false;
-        loop {
-            match timeout(limit, self.replies.next()).await {
-                Ok(Some(Ok(reply))) => {
-                    if let Some(Reply::Accepted(accepted)) = &reply.reply {
-                        self.follower
-                            .send_if_modified(|hints| hints.update(accepted));
-                    }
-                    // A rejection may belong to a request with `omit_reply`, which is not in the queue. A mismatch is
-                    // harmless, because a rejection ends the stream.
-                    let sent = self.inflight.lock().pop_front();
-                    return Some(sent.map(|sent| (reply, sent)).ok_or_else(|| {
-                        TransportError::Broken("received a reply without a matching request".into())
-                    }));
-                }
-                Ok(Some(Err(error))) => return Some(Err(error)),
-                Ok(None) => return None,
-                Err(_) => {
-                    let is_waiting = !self.inflight.lock().is_empty();
-                    if is_waiting && was_waiting {
-                        return Some(Err(TransportError::Timeout));
-                    }
-                    was_waiting = is_waiting;
-                }
-            }
-        }
     }
 }
 

@@ -21,13 +21,13 @@ use std::{
     panic::AssertUnwindSafe,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
 };
 
-use futures::{FutureExt, Stream, StreamExt, future::BoxFuture};
+use futures::{FutureExt, Stream, StreamExt};
 use openraft::{
-    EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotMeta,
+    EntryPayload, OptionalSend, SnapshotMeta,
     storage::{EntryResponder, RaftStateMachine},
 };
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
@@ -39,13 +39,17 @@ use trellis_types::NodeId;
 use super::{Entry, LogId, MemberInfo, StoredMembership, TypeConfig};
 use crate::{
     ApplyObserver, LoadedState, Membership, Payload, Position, Snapshot, SnapshotReceiver,
-    StateStore, UnsupportedLevelError, blocking, blocking::run_long_work, fail_stop,
+    StateStore, UnsupportedLevelError, blocking,
+    blocking::run_long_work,
+    fail_stop::stop_on_error,
+    snapshot::{
+        CHUNK_BYTES,
+        handle::{RaftSnapshot, SnapshotBuilder, SnapshotHandle, to_raft_snapshot},
+    },
 };
 
 /// The maximum number of entries in a round, so that a long backlog does not delay the replies to its first entries.
 const ROUND_ENTRIES_MAX: usize = 64;
-/// The size of the chunks in which a snapshot is copied or sent.
-pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// The state machine and its progress, shared between the apply task and readers.
 pub(crate) struct AppliedState {
@@ -68,25 +72,6 @@ fn is_configuration(change: &Change) -> bool {
         Change::Row(Key::Queue(_) | Key::Document(_) | Key::Routing)
     )
 }
-
-/// The snapshot data that openraft passes between the state machine and the network.
-pub enum SnapshotHandle {
-    /// A snapshot that was requested before the first entry was applied, and so has no data.
-    Empty,
-    /// A snapshot in this node's store.
-    Local(Arc<dyn Snapshot>),
-    /// A snapshot from the leader that has been downloaded and verified.
-    Received {
-        /// The finished receiver, which holds the files.
-        snapshot: Box<dyn SnapshotReceiver>,
-        /// Set once the snapshot has durably replaced the state. openraft skips a snapshot whose entries this node has
-        /// already committed, and its response does not distinguish the two cases.
-        installed: Arc<AtomicBool>,
-    },
-}
-
-/// openraft's snapshot type, which combines metadata with a [`SnapshotHandle`].
-pub type RaftSnapshot = openraft::Snapshot<super::LeaderId, NodeId, MemberInfo, SnapshotHandle>;
 
 /// Applies each committed entry to the machine, then records it in the store, then notifies the observer.
 pub struct StateMachine {
@@ -444,12 +429,6 @@ fn decode_entries(position: Position, payload: Payload) -> Vec<trellis_queue::En
     entries
 }
 
-/// Treats an error of the state store as a disk failure, which stops the process.
-fn stop_on_error(operation: &str, error: io::Error) -> io::Error {
-    fail_stop(format_args!("{operation}: {error}"));
-    error
-}
-
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotHandle;
     type SnapshotBuilder = SnapshotBuilder;
@@ -502,49 +481,4 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .and_then(|snapshot| snapshot.map(to_raft_snapshot).transpose())
             .map_err(|error| stop_on_error("reading the current snapshot", error))
     }
-}
-
-/// Writes a snapshot of a frozen state, concurrently with `apply`.
-pub struct SnapshotBuilder {
-    // The mutex is never locked, and only makes the struct `Sync`. The value is `None` if no entry has been applied
-    // yet.
-    pending: Mutex<Option<PendingSnapshot>>,
-}
-
-type PendingSnapshot = io::Result<BoxFuture<'static, io::Result<Arc<dyn Snapshot>>>>;
-
-impl SnapshotBuilder {
-    async fn build(&mut self) -> io::Result<RaftSnapshot> {
-        match self.pending.get_mut().take() {
-            Some(pending) => to_raft_snapshot(pending?.await?),
-            None => Ok(RaftSnapshot {
-                meta: SnapshotMeta::default(),
-                snapshot: SnapshotHandle::Empty,
-            }),
-        }
-    }
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = SnapshotHandle;
-
-    async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        self.build()
-            .await
-            .map_err(|error| stop_on_error("creating a snapshot", error))
-    }
-}
-
-/// Wraps a snapshot for openraft. The position and membership come from the snapshot itself (design 10.4).
-fn to_raft_snapshot(snapshot: Arc<dyn Snapshot>) -> io::Result<RaftSnapshot> {
-    Ok(RaftSnapshot {
-        meta: SnapshotMeta {
-            last_log_id: Some(snapshot.position().into()),
-            last_membership: snapshot
-                .membership()
-                .to_stored()
-                .map_err(io::Error::other)?,
-        },
-        snapshot: SnapshotHandle::Local(snapshot),
-    })
 }

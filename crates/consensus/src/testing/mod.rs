@@ -2,6 +2,7 @@
 
 mod log;
 mod network;
+mod snapshot;
 mod state;
 
 pub use log::{MemoryLog, MemoryLogReader};

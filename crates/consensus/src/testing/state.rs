@@ -19,9 +19,10 @@ use trellis_rpc::{
 };
 use trellis_types::JobId;
 
+use super::snapshot::{MemoryReceiver, MemorySnapshot};
 use crate::{
     BodyStore, HistorySource, LoadedState, Membership, PinnedBody, Position, Snapshot,
-    SnapshotFile, SnapshotReceiver, StateStore,
+    SnapshotReceiver, StateStore,
 };
 
 /// The default number of unwritten windows at which `apply` must wait.
@@ -456,72 +457,5 @@ impl BodyStore for MemoryState {
                 .cloned()
                 .unwrap_or_default(),
         )
-    }
-}
-
-struct MemorySnapshot {
-    position: Position,
-    membership: Membership,
-    file: Bytes,
-}
-
-impl Snapshot for MemorySnapshot {
-    fn position(&self) -> Position {
-        self.position
-    }
-
-    fn membership(&self) -> Membership {
-        self.membership.clone()
-    }
-
-    fn files(&self) -> Vec<SnapshotFile> {
-        let crc32c = crc32c::crc32c(&self.file);
-        vec![SnapshotFile {
-            name: "state".into(),
-            len: self.file.len() as u64,
-            crc32c,
-        }]
-    }
-
-    fn read(&self, _name: &str, offset: u64, len: usize) -> io::Result<Bytes> {
-        let from = usize::try_from(offset)
-            .unwrap_or(usize::MAX)
-            .min(self.file.len());
-        let to = from.saturating_add(len).min(self.file.len());
-        Ok(self.file.slice(from..to))
-    }
-}
-
-#[derive(Default)]
-struct MemoryReceiver {
-    file: Option<SnapshotFile>,
-    data: BytesMut,
-}
-
-impl SnapshotReceiver for MemoryReceiver {
-    fn begin_file(&mut self, file: &SnapshotFile) -> io::Result<()> {
-        match (&self.file, file.name.as_str()) {
-            (None, "state") => {
-                self.file = Some(file.clone());
-                Ok(())
-            }
-            _ => Err(io::ErrorKind::InvalidData.into()),
-        }
-    }
-
-    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.data.put_slice(chunk);
-        Ok(())
-    }
-
-    fn finish(&mut self) -> io::Result<()> {
-        let file = self.file.as_ref().ok_or(io::ErrorKind::InvalidData)?;
-        let is_valid =
-            file.len == self.data.len() as u64 && file.crc32c == crc32c::crc32c(&self.data);
-        if is_valid {
-            Ok(())
-        } else {
-            Err(io::ErrorKind::InvalidData.into())
-        }
     }
 }

@@ -7,7 +7,7 @@ use trellis_consensus::{ChangeError, ProposeError, ReadError, Role};
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
-use super::support::{Cluster, TEST_TIMEOUT, eventually, put_batch};
+use crate::support::{Cluster, TEST_TIMEOUT, eventually, put_batch};
 
 #[tokio::test(start_paused = true)]
 async fn when_the_leader_stops_another_takes_over_and_nothing_is_lost() {

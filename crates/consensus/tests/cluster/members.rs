@@ -8,7 +8,7 @@ use trellis_consensus::{
 };
 use trellis_types::NodeId;
 
-use super::support::{Cluster, eventually, member};
+use crate::support::{Cluster, eventually, member};
 
 #[tokio::test(start_paused = true)]
 async fn a_new_learner_gets_a_snapshot_and_then_the_log() {

@@ -14,24 +14,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use serde::Serialize;
+pub use trellis_types::DiskSpace;
 use trellis_types::NodeId;
-
-/// The space on a data directory's volume, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct DiskSpace {
-    /// The space that is available to an unprivileged process.
-    pub free: u64,
-    /// The size of the volume, or 0 if it is unknown.
-    pub total: u64,
-}
-
-impl DiskSpace {
-    /// Returns `None` if the space has not been measured or reported.
-    pub(crate) fn if_known(self) -> Option<Self> {
-        (self.total != 0).then_some(self)
-    }
-}
 
 /// The free space below which a node is low on disk space. The smaller of the two values applies. The remaining space
 /// is a reserve for deletes, snapshots and compaction.

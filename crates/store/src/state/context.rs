@@ -1,16 +1,10 @@
 //! The state that `apply`, the background threads and readers share, and the operations that coordinate them: queueing
-//! windows, flushing, and building and installing snapshots.
+//! windows, flushing, and building snapshots.
 //!
 //! A snapshot build waits until its window is written, flushes, and takes a checkpoint, while `apply` continues.
 //!
-//! An install first creates and loads the new generation, so a bad snapshot leaves the old state intact. It then
-//! increments the *install count*, discards the unwritten windows, stops the old threads, and replaces `CURRENT`
-//! (design 10.5). A build, backup or history read that was waiting for an old window notices the new install count and
-//! stops waiting.
-//!
-//! Lock order: the mutex of the threads, the snapshot build lock, `dirty`, then `queue`.
+//! Lock order: the snapshot build lock, `dirty`, then `queue`.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,23 +14,21 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::Notify;
-use trellis_consensus::{LoadedState, Position, Snapshot};
+use trellis_consensus::{Position, Snapshot};
 use trellis_queue::{Change, Machine};
 use trellis_types::JobId;
 
-use super::bodies::{BodyCache, PinCounts};
-use super::current_file::CurrentFile;
+use super::body_cache::BodyCache;
 use super::dirty_set::DirtySet;
 use super::generation::Generation;
+use super::pin_counts::PinCounts;
 use super::window::WriteWindow;
-use super::writer::StateThreads;
-use crate::Quarantine;
-use crate::codec;
-use crate::data_dir::{self, FormatFile};
+use super::window_queue::WindowQueue;
+use crate::data_dir::FormatFile;
 use crate::failure::FailureLatch;
 use crate::metrics::StateMetrics;
 use crate::options::StateOptions;
-use crate::snapshot::{IncomingSnapshot, SnapshotDir, StagedSnapshot};
+use crate::snapshot::SnapshotDir;
 use crate::watermarks::Watermarks;
 
 /// The state that the store, its threads and the pinned bodies share.
@@ -70,27 +62,6 @@ pub(super) fn is_replacing(phase: u64) -> bool {
     phase % 2 == 1
 }
 
-/// The closed windows that are not written yet, and the progress of writing and flushing.
-#[derive(Default)]
-pub(super) struct WindowQueue {
-    /// The windows, oldest first, each with the time at which it was closed.
-    pub(super) windows: VecDeque<(Instant, Arc<WriteWindow>)>,
-    /// The applied index of the last written window.
-    pub(super) written_index: Option<u64>,
-    /// The applied index up to which the state is known to be flushed.
-    pub(super) durable_index: Option<u64>,
-    /// The size of the windows that were written since the last flush started.
-    pub(super) unflushed_bytes: u64,
-    pub(super) flush_requested: bool,
-    /// The number of snapshots installed since the store was opened. Work that started at a lower count refers to a
-    /// state that no longer exists.
-    pub(super) install_count: u64,
-    /// A snapshot is being installed, and is not the current snapshot yet.
-    pub(super) installing: bool,
-    /// The store was dropped, so the remaining windows will not be written.
-    pub(super) closed: bool,
-}
-
 impl StateContext {
     pub(super) fn generation(&self) -> Arc<Generation> {
         self.generation.read().clone()
@@ -101,13 +72,6 @@ impl StateContext {
     pub(super) fn raise_format(&self, machine: &Machine) -> io::Result<()> {
         let raised = self.format.raise_for_level(machine.feature_level());
         raised.map_err(|error| self.failure.stop_on_error("cannot upgrade FORMAT", &error))
-    }
-
-    /// Advances the install phase to a new odd value, before the old windows are discarded.
-    fn begin_replacement(&self) {
-        let phase = self.install_phase.load(Ordering::SeqCst);
-        let step = if is_replacing(phase) { 2 } else { 1 };
-        self.install_phase.store(phase + step, Ordering::SeqCst);
     }
 
     /// Makes the install phase even, because the state machine that records entries now belongs to the current
@@ -365,99 +329,6 @@ impl StateContext {
             Some(snapshot) => Ok(snapshot),
             None => Err(io::Error::other("cannot retain the installed snapshot")),
         }
-    }
-
-    /// Replaces the state with a received snapshot, and returns the new state machine (design 10.5). `apply` does not
-    /// run meanwhile. The new generation is opened and loaded before the old one is touched.
-    pub(super) fn install(
-        self: &Arc<Self>,
-        incoming: IncomingSnapshot,
-        expected: Position,
-        threads: &Mutex<Option<StateThreads>>,
-    ) -> io::Result<LoadedState> {
-        let staged = incoming.into_staged()?;
-        if staged.position() != expected {
-            return Err(codec::invalid_data(format!(
-                "the snapshot is at entry {}, expected {expected}",
-                staged.position()
-            )));
-        }
-        let old = self.generation();
-        let current = CurrentFile {
-            generation: old.number() + 1,
-            installed_index: Some(expected.index),
-        };
-        let path = current.generation_path(&self.state_dir);
-        data_dir::remove_dir_if_exists(&path)?;
-        staged.link_into(&path)?;
-        data_dir::sync_dir(&self.state_dir)?;
-        let generation = Arc::new(Generation::open(&path, current.generation, &self.options)?);
-        let loaded = generation.load()?;
-        self.raise_format(&loaded.machine)?;
-        let dirty = DirtySet::new(
-            loaded.applied,
-            loaded.membership.clone(),
-            generation.persisted_ids()?,
-        );
-
-        self.switch_generation(staged, &current, generation, dirty, threads)
-            .map_err(|error| {
-                self.failure
-                    .stop(format_args!("cannot install the snapshot: {error}"))
-            })?;
-        if !self.state_dir.parent().is_some_and(Quarantine::exists) {
-            old.retire();
-        }
-        Ok(loaded)
-    }
-
-    /// Makes `generation` the current state, and `staged`, from which it was created, the current snapshot. After an
-    /// error neither state is usable, so the caller must stop the store.
-    fn switch_generation(
-        self: &Arc<Self>,
-        staged: StagedSnapshot,
-        current: &CurrentFile,
-        generation: Arc<Generation>,
-        dirty: DirtySet,
-        threads: &Mutex<Option<StateThreads>>,
-    ) -> io::Result<()> {
-        let index = staged.position().index;
-        let mut threads = threads.lock();
-        {
-            let mut queue = self.queue.lock();
-            queue.install_count += 1;
-            queue.installing = true;
-            self.begin_replacement();
-            queue.windows.clear();
-            self.queue_changed.notify_all();
-        }
-        // A build of the old state that is still running sees the new install count and discards its result.
-        let _build_guard = self.snapshots.lock_builds();
-        // Dropping the threads waits for a write or flush in progress. After that, nothing writes to the old
-        // generation.
-        threads.take();
-        current.write(&self.state_dir)?;
-        *self.generation.write() = generation.clone();
-        *self.dirty.lock() = dirty;
-        {
-            let mut queue = self.queue.lock();
-            *queue = WindowQueue {
-                written_index: Some(index),
-                durable_index: Some(index),
-                install_count: queue.install_count,
-                installing: true,
-                ..WindowQueue::default()
-            };
-        }
-        self.watermarks.raise_durable(index);
-        self.metrics.written_index.set(as_gauge(index));
-        self.metrics.durable_index.set(as_gauge(index));
-        *threads = Some(StateThreads::start(self, &generation)?);
-        self.snapshots.make_current(staged)?;
-        self.metrics.snapshot_index.set(as_gauge(index));
-        self.queue.lock().installing = false;
-        self.wake();
-        Ok(())
     }
 }
 

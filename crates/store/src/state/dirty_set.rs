@@ -22,9 +22,8 @@ use trellis_consensus::{Membership, Position};
 use trellis_queue::{Change, Key, Machine, Row};
 use trellis_types::{JobId, SessionId};
 
-use super::history::PendingRecord;
 use super::schema::encode_row_into;
-use super::window::WriteWindow;
+use super::window::{PendingRecord, WriteWindow};
 
 /// The changes since the last window was closed, which form the *open* window.
 #[derive(Default)]

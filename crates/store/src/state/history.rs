@@ -12,13 +12,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rocksdb::{ReadOptions, WriteBatch};
 use trellis_consensus::HistorySource;
-use trellis_queue::{Machine, managed::SegmentRecord};
+use trellis_queue::Machine;
 use trellis_rpc::codec::history;
 
 use super::context::StateContext;
 use super::generation::{Generation, without_wal};
 use super::schema::HISTORY_CF;
-use crate::{codec, rocks};
+use super::window::PendingRecord;
+use crate::codec;
+use crate::rocks;
 
 /// Records are written in batches of about this size, so that the bodies that they copy are never all in memory at
 /// once.
@@ -27,28 +29,6 @@ const BATCH_BYTES: usize = 1024 * 1024;
 /// How many windows history reads may add to the queue beyond its normal limit. Without a bound, they would defeat the
 /// backpressure on `apply`.
 const READ_WINDOWS_MAX: usize = 8;
-
-/// A history record that has not been written yet.
-pub(crate) struct PendingRecord {
-    pub(super) segment_record: Box<SegmentRecord>,
-    /// The body to store with the record, if it was in memory. Otherwise the writer reads it from RocksDB, where it
-    /// remains at least until this record's window is written.
-    pub(super) body: Option<Bytes>,
-}
-
-impl PendingRecord {
-    /// Returns the length of the body that is stored with the record, or 0 if there is none.
-    pub(super) fn body_bytes(&self) -> usize {
-        let exit = self.segment_record.record.exit.as_ref();
-        exit.filter(|exit| exit.keeps_body)
-            .map_or(0, |exit| exit.body_bytes as usize)
-    }
-
-    /// Returns an estimate of the record's size on disk.
-    pub(super) fn bytes(&self) -> usize {
-        self.body_bytes() + 128
-    }
-}
 
 impl Generation {
     /// Writes history records, before their window is written. If a crash preserves only the records, replaying the log

@@ -36,17 +36,21 @@
 
 mod backup;
 mod blob_gc;
-mod bodies;
+mod body_cache;
 mod context;
 mod current_file;
 mod dirty_set;
 mod generation;
 mod history;
+mod install;
 mod loading;
+mod pin_counts;
+mod pins;
 mod read_view;
 mod schema;
 mod store;
 mod window;
+mod window_queue;
 mod writer;
 
 pub use backup::{BackupMetadata, BackupPoint};

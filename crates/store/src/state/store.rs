@@ -18,11 +18,14 @@ use trellis_consensus::{
 };
 use trellis_queue::{Change, Machine};
 
-use super::bodies::{BodyCache, PinCounts, RocksBodies};
-use super::context::{StateContext, WindowQueue, as_gauge};
+use super::body_cache::BodyCache;
+use super::context::{StateContext, as_gauge};
 use super::current_file::CurrentFile;
 use super::dirty_set::DirtySet;
 use super::generation::Generation;
+use super::pin_counts::PinCounts;
+use super::pins::RocksBodies;
+use super::window_queue::WindowQueue;
 use super::writer::StateThreads;
 use crate::Quarantine;
 use crate::codec;

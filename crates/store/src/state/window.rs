@@ -5,9 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use trellis_consensus::{Membership, Position};
 use trellis_queue::Key;
+use trellis_queue::managed::SegmentRecord;
 use trellis_types::JobId;
-
-use super::history::PendingRecord;
 
 /// All changes between two applied indexes, with the rows as they are at the later one. Apart from its history records,
 /// a window is written as one atomic batch (design 10.1).
@@ -67,5 +66,27 @@ impl WriteWindow {
             + self.new_orphans.len()
             + self.deleted_orphans.len()
             + self.records.len()
+    }
+}
+
+/// A history record that has not been written yet.
+pub(crate) struct PendingRecord {
+    pub(super) segment_record: Box<SegmentRecord>,
+    /// The body to store with the record, if it was in memory. Otherwise the writer reads it from RocksDB, where it
+    /// remains at least until this record's window is written.
+    pub(super) body: Option<Bytes>,
+}
+
+impl PendingRecord {
+    /// Returns the length of the body that is stored with the record, or 0 if there is none.
+    pub(super) fn body_bytes(&self) -> usize {
+        let exit = self.segment_record.record.exit.as_ref();
+        exit.filter(|exit| exit.keeps_body)
+            .map_or(0, |exit| exit.body_bytes as usize)
+    }
+
+    /// Returns an estimate of the record's size on disk.
+    pub(super) fn bytes(&self) -> usize {
+        self.body_bytes() + 128
     }
 }

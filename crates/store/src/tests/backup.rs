@@ -12,7 +12,7 @@ use crate::{
     load_backup, restore,
 };
 
-/// Returns a node with ready, delayed and buried jobs, whose bodies range from empty to large.
+/// Returns a node with ready, reserved, delayed and buried jobs, whose bodies range from empty to large.
 fn populated_replica(dir: &TestDir) -> Replica {
     let mut node = Replica::new(dir);
     for number in 0..40_usize {
@@ -28,12 +28,17 @@ fn populated_replica(dir: &TestDir) -> Replica {
         },
         other => other,
     };
-    node.apply_commands(vec![reserve(), reserve(), delayed]);
+    node.apply_commands(vec![reserve(), reserve(), reserve(), delayed]);
     node.apply_commands(vec![Command::Bury {
         job: JobId(1),
         priority: Priority(7),
     }]);
     node.apply_commands(vec![delete(JobId(2))]);
+    let server = node.machine.server();
+    assert_eq!(
+        (server.ready, server.reserved, server.delayed, server.buried),
+        (37, 1, 1, 1)
+    );
     node
 }
 
@@ -90,6 +95,7 @@ fn a_restore_creates_a_new_cluster_with_the_saved_state() {
     let summary = restore_backup(&target, &backup).unwrap();
     assert_eq!(summary.jobs, 40);
     let copy = Replica::load(target.open());
+    assert_eq!(copy.machine.server().reserved, 1);
     let non_meta_rows = |machine: &trellis_queue::Machine| -> Vec<Row> {
         machine
             .rows()

@@ -217,7 +217,7 @@ async fn a_power_failure_of_all_nodes_loses_no_acknowledged_put() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_away_too_long_gets_a_snapshot_and_keeps_it() {
+async fn a_node_that_needs_purged_entries_gets_a_snapshot_and_keeps_it() {
     let mut cluster = Cluster::three_nodes().await;
     cluster.put(5).await;
     cluster.wait_for_agreement().await;
@@ -273,7 +273,7 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_and_keeps_it() {
 /// Fault 39: the leader cannot read the old entries that a lagging follower needs. It must stop instead of skipping
 /// them, and the follower gets them from the next leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_cannot_read_its_log_stops_and_another_feeds_the_laggard() {
+async fn a_leader_that_cannot_read_its_log_stops_and_another_serves_the_lagging_follower() {
     // The default hook would end the test process along with the failed node.
     trellis_consensus::set_fail_stop_hook(|_| {});
     let mut cluster = Cluster::three_nodes_with(|options| options.log.tail_bytes = 1_000).await;
@@ -281,15 +281,15 @@ async fn a_leader_that_cannot_read_its_log_stops_and_another_feeds_the_laggard()
     cluster.wait_for_agreement().await;
     let leader = loop {
         let leader = cluster.leader().await;
-        let laggard = (1..=3).find(|id| *id != leader).unwrap();
-        let image = cluster.nodes[&laggard].dir.crash_image();
-        cluster.stop(laggard).await;
+        let lagging = (1..=3).find(|id| *id != leader).unwrap();
+        let image = cluster.nodes[&lagging].dir.crash_image();
+        cluster.stop(lagging).await;
         cluster.put(60).await;
         cluster.wait_for_agreement().await;
 
         let node = &cluster.nodes[&leader];
         node.disk.unreadable.store(true, Ordering::SeqCst);
-        cluster.start(laggard, image).await;
+        cluster.start(lagging, image).await;
         let node = &cluster.nodes[&leader];
         let has_stopped = eventually("stop of the leader", || match &node.dir.failures()[..] {
             [one] if one.contains("cannot read") => Ok(true),

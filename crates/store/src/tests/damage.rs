@@ -130,7 +130,7 @@ fn file_kind(path: &Path) -> String {
 /// Faults 33 to 35 and 38, for every kind of file. After a bit flip, the node either has exactly the same data, or
 /// fails and cannot be opened again.
 #[test]
-fn one_flipped_bit_anywhere_is_harmless_or_found() {
+fn one_flipped_bit_anywhere_is_harmless_or_detected() {
     let rounds: u64 = std::env::var("TRELLIS_ROUNDS").map_or(3, |text| text.parse().unwrap());
     let seed: u64 =
         std::env::var("TRELLIS_SEED").map_or_else(|_| rand::random(), |text| text.parse().unwrap());

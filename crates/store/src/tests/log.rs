@@ -27,7 +27,7 @@ async fn read_indexes(log: &mut crate::LogStore, range: Range<u64>) -> Vec<u64> 
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_is_there_after_a_crash() {
+async fn acknowledged_entries_survive_a_crash() {
     let dir = TestDir::new();
     let mut store = dir.open();
     append(&mut store.log, entries(0..10)).await.unwrap();
@@ -424,7 +424,7 @@ async fn a_flipped_bit_in_the_middle_of_the_log_is_refused() {
 
 /// Fault 32: a write that a crash interrupted was never acknowledged, so it can be discarded.
 #[tokio::test]
-async fn a_torn_tail_costs_only_what_was_not_acknowledged() {
+async fn a_torn_write_loses_only_unacknowledged_entries() {
     let dir = TestDir::new();
     let mut store = dir.open();
     append(&mut store.log, entries(0..20)).await.unwrap();

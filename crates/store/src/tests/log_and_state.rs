@@ -52,7 +52,7 @@ fn the_log_continues_after_a_purge_up_to_a_snapshot() {
 /// A snapshot also includes the windows that were written while it was built. The log must be allowed to purge those
 /// entries too, or a busy node would stop at its first purge.
 #[test]
-fn a_snapshot_made_under_load_lets_the_log_be_purged_up_to_it() {
+fn a_snapshot_built_under_load_lets_the_log_be_purged_up_to_it() {
     let dir = TestDir::with(|options| options.state.window_duration = Duration::ZERO);
     let mut node = Replica::new(&dir);
     let mut newer_snapshots = 0;
@@ -156,7 +156,7 @@ fn a_log_that_starts_after_the_state_is_rejected() {
 /// An install replaces `CURRENT` before the log is purged, so after a crash between the two, the state is legitimately
 /// ahead of the log.
 #[test]
-fn a_crash_right_after_an_install_is_no_damage() {
+fn a_crash_right_after_an_install_is_not_reported_as_damage() {
     let dirs =
         [(); 2].map(|()| TestDir::with(|options| options.state.window_duration = Duration::ZERO));
     let mut node = Replica::new(&dirs[0]);

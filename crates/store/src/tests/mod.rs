@@ -13,6 +13,7 @@ mod queues;
 mod replay;
 mod replica;
 mod snapshot;
+mod state_files;
 mod state_store;
 
 use std::io;

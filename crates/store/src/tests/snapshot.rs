@@ -211,7 +211,7 @@ fn a_snapshot_with_a_damaged_body_is_accepted() {
 
 /// Flushes the state, and flips a bit in the table file of `family`. File numbers vary between runs, so RocksDB is
 /// asked for the name.
-fn damage_table_of(node: &Replica, dir: &TestDir, family: &str) {
+pub(super) fn damage_table_of(node: &Replica, dir: &TestDir, family: &str) {
     node.write_all();
     node.store.state.flush();
     let state = dir.path().join("state/1");
@@ -406,7 +406,7 @@ fn a_snapshot_older_than_the_installed_state_is_removed_at_start() {
 }
 
 #[test]
-fn a_crash_leaves_no_halves_behind() {
+fn partial_snapshots_and_generations_are_removed_after_a_crash() {
     let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
     let node = populated_replica(&source);
     let snapshot = node.snapshot();

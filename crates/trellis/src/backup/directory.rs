@@ -12,7 +12,11 @@ use trellis_cli::output::{align_columns, print};
 use trellis_rpc::pb::BackupHeader;
 use trellis_store::{BackupError, BackupReader};
 
-use super::{files, read_trailer, summary, verify_file};
+use super::{
+    files,
+    reader::{read_trailer, verify_file},
+    summary,
+};
 use crate::exit::{Exit, Failure};
 
 /// A backup file and its header.
@@ -81,7 +85,7 @@ pub(crate) fn with_latest<T>(
 }
 
 /// The file that `path` names: itself, or the latest valid backup if it is a directory.
-pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
+pub(crate) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
     if !is_directory(path) {
         return Ok(path.to_owned());
     }
@@ -95,7 +99,7 @@ fn is_directory(path: &Path) -> bool {
 }
 
 /// Runs `trellis backup list`.
-pub(super) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), Failure> {
+pub(crate) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), Failure> {
     let backups: Vec<Value> = entries(directory)?
         .into_iter()
         .map(|entry| describe(entry, verify, as_json))

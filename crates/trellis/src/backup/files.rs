@@ -11,7 +11,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{FlockOperation, flock};
 use trellis_store::BackupReader;
 
 use crate::{
@@ -106,7 +105,7 @@ impl BackupTarget {
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let written = match self {
-            Self::Stdout => super::write_stdout(bytes),
+            Self::Stdout => write_stdout(bytes),
             Self::File { file, .. } => file.write_all(bytes),
         };
         written.map_err(|error| self.write_failure(&error))
@@ -164,7 +163,7 @@ impl Drop for BackupTarget {
 
 /// Takes an exclusive lock without blocking. A writer holds it, so that its partial file does not look abandoned.
 fn lock(file: &File) -> io::Result<()> {
-    Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
+    Ok(file.try_lock()?)
 }
 
 fn parent_dir(path: &Path) -> &Path {
@@ -175,7 +174,7 @@ fn parent_dir(path: &Path) -> &Path {
 }
 
 /// Returns the file name of a backup that was written at the Unix time `ms`. These names sort by time.
-pub(super) fn file_name_at(ms: u64) -> String {
+pub(crate) fn file_name_at(ms: u64) -> String {
     let time: String = utc::format_time(ms)
         .chars()
         .filter(|letter| !matches!(letter, '-' | ':'))
@@ -201,7 +200,7 @@ fn is_generated_name(name: &str) -> bool {
 /// files. Returns the names of the deleted files.
 ///
 /// It deletes only files with a generated name, and never `newest`. A backup's header must also name `cluster`.
-pub(super) fn remove_oldest(
+pub(crate) fn remove_oldest(
     newest: &Path,
     cluster: &[u8],
     keep: usize,
@@ -256,6 +255,13 @@ fn is_abandoned(dir: &Path, name: &str) -> bool {
 fn belongs_to(path: &Path, cluster: &[u8]) -> bool {
     let opened = File::open(path).ok().map(BackupReader::open);
     opened.is_some_and(|reader| reader.is_ok_and(|reader| reader.header().cluster == cluster))
+}
+
+/// Writes `bytes` to standard output and flushes it. Unlike `print!`, it returns errors.
+fn write_stdout(bytes: &[u8]) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(bytes)?;
+    out.flush()
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 use trellis_node::{Node, membership::FatalError};
 use trellis_store::rebuild_at_next_start;
 
-use super::{signals::Signals, startup::wait_for_stop_signal};
+use super::signals::{Signals, wait_for_stop_signal};
 use crate::{
+    config::settings::Settings,
     exit::{Exit, Failure},
-    settings::Settings,
 };
 
 /// Idles or schedules a rebuild, depending on when the node was removed.

@@ -9,8 +9,8 @@ use trellis_tls::{ClientCertificates, HandshakePool, PeerTls, PortMonitor, Serve
 use trellis_types::AllowList;
 
 use crate::{
+    config::settings::Settings,
     exit::{Exit, Failure},
-    settings::Settings,
 };
 
 /// The TLS state and access control of a node's ports.

@@ -123,10 +123,7 @@ mod tests {
     use rustix::fs::{OFlags, fcntl_setfl};
 
     use super::*;
-    use crate::{
-        config::{Config, LoadedConfig},
-        settings::Settings,
-    };
+    use crate::config::{Config, LoadedConfig, settings::Settings};
 
     /// The environment variable that marks a child process, which runs the same test again in order to fail.
     const CHILD_VARIABLE: &str = "TRELLIS_TEST_FAILS";
@@ -147,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_in_any_thread_ends_the_process_and_says_so() {
+    fn a_panic_in_any_thread_is_reported_and_ends_the_process() {
         if is_child() {
             install_failure_hooks();
             let apply = thread::spawn(|| panic!("half a step"));
@@ -155,7 +152,7 @@ mod tests {
             drop(apply.join());
             return;
         }
-        let child = child_command("a_panic_in_any_thread_ends_the_process_and_says_so")
+        let child = child_command("a_panic_in_any_thread_is_reported_and_ends_the_process")
             .env("RUST_BACKTRACE", "1")
             .output()
             .expect("the child starts");

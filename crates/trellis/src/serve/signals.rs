@@ -50,3 +50,8 @@ impl Signals {
         }
     }
 }
+
+/// Waits for SIGTERM, SIGINT or SIGHUP.
+pub(super) async fn wait_for_stop_signal(signals: &mut Signals) {
+    while signals.next().await != SignalAction::Stop {}
+}

@@ -25,8 +25,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection to a beanstalkd server or a Trellis node.
-pub(super) struct BeanstalkClient {
-    pub(super) address: String,
+pub(crate) struct BeanstalkClient {
+    pub(crate) address: String,
     stream: Box<dyn Stream>,
     socket: TcpStream,
     decoder: ReplyDecoder,
@@ -36,7 +36,7 @@ pub(super) struct BeanstalkClient {
 
 /// A connection failed, or the server sent an unexpected reply. Requests without a reply may have been executed.
 #[derive(Debug)]
-pub(super) struct ServerError(pub String);
+pub(crate) struct ServerError(pub String);
 
 impl fmt::Display for ServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -46,7 +46,7 @@ impl fmt::Display for ServerError {
 
 /// The fields of `stats-job` that an import needs.
 #[derive(Clone, Debug)]
-pub(super) struct JobStats {
+pub(crate) struct JobStats {
     pub tube: TubeName,
     pub state: State,
     pub priority: Priority,
@@ -59,7 +59,7 @@ pub(super) struct JobStats {
 
 /// The state of a job, as reported by `stats-job`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(crate) enum State {
     Ready,
     Delayed,
     Reserved,
@@ -81,7 +81,7 @@ impl FromStr for State {
 }
 
 impl BeanstalkClient {
-    pub(super) fn connect(endpoint: Endpoint<'_>) -> Result<Self, ServerError> {
+    pub(crate) fn connect(endpoint: Endpoint<'_>) -> Result<Self, ServerError> {
         let Connection {
             address,
             stream,
@@ -98,7 +98,7 @@ impl BeanstalkClient {
 
     /// Sends `quit` and waits for the connection to close. A managed queue would count a plain disconnect as a failure
     /// of each reserved message.
-    pub(super) fn quit(&mut self) {
+    pub(crate) fn quit(&mut self) {
         self.send(&[Request::Quit]);
         // Errors and timeouts do not matter here, because the connection is no longer needed.
         let _ = self.socket.set_read_timeout(Some(QUIT_TIMEOUT));
@@ -109,7 +109,7 @@ impl BeanstalkClient {
     /// before it.
     ///
     /// Nothing is read while sending, so either the requests or the replies must be small.
-    pub(super) fn pipeline_into(
+    pub(crate) fn pipeline_into(
         &mut self,
         requests: &[Request],
         replies: &mut Vec<Reply>,
@@ -120,7 +120,7 @@ impl BeanstalkClient {
 
     /// Sends requests without reading. An error is deferred to [`Self::receive`], because the server may have answered
     /// some requests before it closed the connection.
-    pub(super) fn send(&mut self, requests: &[Request]) {
+    pub(crate) fn send(&mut self, requests: &[Request]) {
         let mut bytes = BytesMut::new();
         for request in requests {
             encode_request(request, &mut bytes);
@@ -133,7 +133,7 @@ impl BeanstalkClient {
     }
 
     /// Reads `count` replies and appends them to `replies`.
-    pub(super) fn receive(
+    pub(crate) fn receive(
         &mut self,
         count: usize,
         replies: &mut Vec<Reply>,
@@ -167,20 +167,20 @@ impl BeanstalkClient {
     }
 
     /// Like [`Self::pipeline_into`], but returns all replies or none.
-    pub(super) fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<Reply>, ServerError> {
+    pub(crate) fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<Reply>, ServerError> {
         let mut replies = Vec::with_capacity(requests.len());
         self.pipeline_into(requests, &mut replies)?;
         Ok(replies)
     }
 
     /// Sends one request and returns its reply.
-    pub(super) fn call(&mut self, request: Request) -> Result<Reply, ServerError> {
+    pub(crate) fn call(&mut self, request: Request) -> Result<Reply, ServerError> {
         let mut replies = self.pipeline(&[request])?;
         Ok(replies.pop().unwrap_or(Reply::InternalError))
     }
 
     /// Returns the numeric value of `key` in the server's `stats`.
-    pub(super) fn stat(&mut self, key: &str) -> Result<u64, ServerError> {
+    pub(crate) fn stat(&mut self, key: &str) -> Result<u64, ServerError> {
         let reply = self.call(Request::Stats)?;
         let Reply::Ok(yaml) = &reply else {
             return Err(self.unexpected("stats", &reply));
@@ -191,7 +191,7 @@ impl BeanstalkClient {
     }
 
     /// Runs `stats-job` for each ID. The result is `None` for a job that does not exist.
-    pub(super) fn job_stats(
+    pub(crate) fn job_stats(
         &mut self,
         ids: impl Iterator<Item = JobId>,
     ) -> Result<Vec<Option<JobStats>>, ServerError> {
@@ -201,7 +201,7 @@ impl BeanstalkClient {
     }
 
     /// Parses replies to `stats-job`.
-    pub(super) fn parse_job_replies(
+    pub(crate) fn parse_job_replies(
         &self,
         replies: &[Reply],
     ) -> Result<Vec<Option<JobStats>>, ServerError> {
@@ -217,7 +217,7 @@ impl BeanstalkClient {
     }
 
     /// Returns the tube and body of a job, if it exists. They are used to check that a copy matches its original.
-    pub(super) fn tube_and_body(
+    pub(crate) fn tube_and_body(
         &mut self,
         job: JobId,
     ) -> Result<Option<(TubeName, Bytes)>, ServerError> {
@@ -230,7 +230,7 @@ impl BeanstalkClient {
     }
 
     /// Deletes a job. Returns false if it does not exist or another client has reserved it.
-    pub(super) fn delete(&mut self, job: JobId) -> Result<bool, ServerError> {
+    pub(crate) fn delete(&mut self, job: JobId) -> Result<bool, ServerError> {
         match self.call(Request::Delete(job))? {
             Reply::Deleted => Ok(true),
             Reply::NotFound => Ok(false),
@@ -239,7 +239,7 @@ impl BeanstalkClient {
     }
 
     /// Builds the error for a reply that the import cannot handle, such as `INTERNAL_ERROR`.
-    pub(super) fn unexpected(&self, command: &str, reply: &Reply) -> ServerError {
+    pub(crate) fn unexpected(&self, command: &str, reply: &Reply) -> ServerError {
         let mut line = BytesMut::new();
         reply.encode_line(&mut line);
         let line = String::from_utf8_lossy(&line);

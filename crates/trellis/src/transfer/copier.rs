@@ -24,7 +24,7 @@ use super::{
     job::Job,
     progress_file::ProgressFile,
     report::{Report, duration_text, with_commas},
-    target::{PutOutcome, Target},
+    target::server::{PutOutcome, Target},
 };
 use crate::{
     exit::{Exit, Failure},
@@ -37,10 +37,10 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Copies jobs to the target and records the outcome for each.
-pub(super) struct Copier {
-    pub(super) progress_file: ProgressFile,
-    pub(super) report: Report,
-    pub(super) progress: Progress,
+pub(crate) struct Copier {
+    pub(crate) progress_file: ProgressFile,
+    pub(crate) report: Report,
+    pub(crate) progress: Progress,
     started: Instant,
     interrupt_flag: Arc<AtomicBool>,
     /// When a server error first interrupted the import. It is cleared whenever a job is moved.
@@ -49,7 +49,7 @@ pub(super) struct Copier {
 
 /// Why a step of the import failed.
 #[derive(Debug)]
-pub(super) enum CopyError {
+pub(crate) enum CopyError {
     /// A server is unreachable or rejects jobs. The import reconnects and continues.
     Transient(ServerError),
     /// The import must stop.
@@ -69,7 +69,7 @@ impl From<Failure> for CopyError {
 }
 
 impl Copier {
-    pub(super) fn new(progress_file: ProgressFile) -> Result<Self, Failure> {
+    pub(crate) fn new(progress_file: ProgressFile) -> Result<Self, Failure> {
         Ok(Self {
             progress_file,
             report: Report::default(),
@@ -85,7 +85,7 @@ impl Copier {
     ///
     /// If some jobs were not copied, the error is returned as `Ok(Some(_))`, so that the caller can first complete the
     /// others.
-    pub(super) fn copy(
+    pub(crate) fn copy(
         &mut self,
         target: &mut Target,
         jobs: &[Job],
@@ -129,7 +129,7 @@ impl Copier {
     /// Copies the messages of one queue through the HTTP import route. `messages[i]` is the request form of `jobs[i]`.
     ///
     /// Retries use the same idempotency key, so they create no duplicates.
-    pub(super) fn import_messages(
+    pub(crate) fn import_messages(
         &mut self,
         api: &Client,
         jobs: &[Job],
@@ -188,7 +188,7 @@ impl Copier {
     }
 
     /// Records that `jobs` more jobs were moved and about `remaining` are left, and updates the progress line.
-    pub(super) fn record_moved(&mut self, jobs: u64, remaining: u64) {
+    pub(crate) fn record_moved(&mut self, jobs: u64, remaining: u64) {
         self.report.moved += jobs;
         if jobs > 0 {
             self.failing_since = None;
@@ -212,7 +212,7 @@ impl Copier {
 
     /// Retries `connect` until it succeeds. Fails on an interrupt, or if no job has been moved for [`OUTAGE_MAX`] since
     /// the first error.
-    pub(super) fn reconnect<T>(
+    pub(crate) fn reconnect<T>(
         &mut self,
         mut last_error: ServerError,
         mut connect: impl FnMut() -> Result<T, ServerError>,
@@ -233,7 +233,7 @@ impl Copier {
         }
     }
 
-    pub(super) fn check_interrupted(&self) -> Result<(), Failure> {
+    pub(crate) fn check_interrupted(&self) -> Result<(), Failure> {
         if self.interrupt_flag.load(Ordering::SeqCst) {
             let reason = "interrupted; run the import again to continue";
             return Err(Failure::new(Exit::Temporary, reason));
@@ -242,7 +242,7 @@ impl Copier {
     }
 
     /// Prints the final report, and returns `result`.
-    pub(super) fn print_report(
+    pub(crate) fn print_report(
         mut self,
         result: Result<(), Failure>,
         as_json: bool,

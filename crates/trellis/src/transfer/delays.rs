@@ -9,22 +9,22 @@ use std::collections::BTreeMap;
 use trellis_types::TubeName;
 
 /// A queue with ordered keys, and one of its keys.
-pub(super) type OrderedKey = (TubeName, String);
+pub(crate) type OrderedKey = (TubeName, String);
 
 #[derive(Default)]
-pub(super) struct Delays {
+pub(crate) struct Delays {
     postponed_ms: BTreeMap<OrderedKey, u64>,
 }
 
 impl Delays {
     /// Returns the delay for a message in a request that is sent at `now_ms` or later.
-    pub(super) fn delay_ms(&self, key: Option<&OrderedKey>, due_ms: u64, now_ms: u64) -> u64 {
+    pub(crate) fn delay_ms(&self, key: Option<&OrderedKey>, due_ms: u64, now_ms: u64) -> u64 {
         let postponed = key.and_then(|key| self.postponed_ms.get(key));
         (due_ms + postponed.unwrap_or(&0)).saturating_sub(now_ms)
     }
 
     /// Records the duration of a request that contained delayed messages with these distinct keys.
-    pub(super) fn record(&mut self, keys: impl IntoIterator<Item = OrderedKey>, elapsed_ms: u64) {
+    pub(crate) fn record(&mut self, keys: impl IntoIterator<Item = OrderedKey>, elapsed_ms: u64) {
         for key in keys {
             // The extra 2 ms cover the rounding of both clocks.
             *self.postponed_ms.entry(key).or_default() += elapsed_ms + 2;

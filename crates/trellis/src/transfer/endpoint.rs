@@ -17,26 +17,26 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The address of a server, or the addresses of several nodes of one cluster.
 #[derive(Clone, Copy)]
-pub(super) struct Endpoint<'a> {
+pub(crate) struct Endpoint<'a> {
     /// Addresses of the form `HOST:PORT` or `tls:HOST:PORT`, separated by commas.
     list: &'a str,
     ca: Option<&'a Path>,
 }
 
-pub(super) trait Stream: Read + Write + Send {}
+pub(crate) trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     /// The address that accepted the connection, as `HOST:PORT`.
-    pub(super) address: String,
-    pub(super) stream: Box<dyn Stream>,
+    pub(crate) address: String,
+    pub(crate) stream: Box<dyn Stream>,
     /// The socket under `stream`, for changing its timeouts.
-    pub(super) socket: TcpStream,
+    pub(crate) socket: TcpStream,
 }
 
 impl<'a> Endpoint<'a> {
-    pub(super) fn new(list: &'a str, args: &'a ImportArgs) -> Self {
+    pub(crate) fn new(list: &'a str, args: &'a ImportArgs) -> Self {
         Self {
             list,
             ca: args.credentials.ca.as_deref(),
@@ -44,7 +44,7 @@ impl<'a> Endpoint<'a> {
     }
 
     /// Connects to the first address that accepts. `timeout` applies to each read and write.
-    pub(super) fn connect(self, timeout: Duration) -> Result<Connection, String> {
+    pub(crate) fn connect(self, timeout: Duration) -> Result<Connection, String> {
         let mut errors = Vec::new();
         for address in addresses(self.list) {
             match self.open(address, timeout) {

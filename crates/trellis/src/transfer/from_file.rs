@@ -22,15 +22,16 @@ use super::{
     copier::{Copier, CopyError},
     delays::Delays,
     endpoint::Endpoint,
-    file_source::{BodyPosition, BodyReader, FileSource, count_by_state},
     job::Job,
-    managed::ManagedMetadata,
     progress_file::ProgressFile,
     report::job_count_text,
-    restore::RestorePlan,
-    source::JobCounts,
-    target::Target,
-    target_api, to_backup,
+    source::{
+        bodies::{BodyPosition, BodyReader},
+        file::{FileSource, count_by_state},
+        managed::ManagedMetadata,
+        server::JobCounts,
+    },
+    target::{api, queues::RestorePlan, server::Target, to_backup},
 };
 use crate::{
     args::ImportArgs,
@@ -40,7 +41,7 @@ use crate::{
 
 /// Checks the import against the target, asks the user to accept any losses, and then runs it. A dry run only prints a
 /// summary.
-pub(super) fn import(
+pub(crate) fn import(
     args: &ImportArgs,
     path: &Path,
     mut source: FileSource,
@@ -172,7 +173,7 @@ fn plan_restore(
         .managed
         .selected(&args.tubes)
         .any(|name| earlier_runs.is_unfinished(name));
-    let api = match target_api::find(args, target) {
+    let api = match api::find(args, target) {
         Ok(api) => api,
         Err(reason) if args.api.is_some() || must_restore => {
             return Err(Failure::new(Exit::Failed, reason));

@@ -7,7 +7,7 @@ use super::client::{JobStats, State};
 
 /// A job that was read from the source, to be put into the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Job {
+pub(crate) struct Job {
     /// The ID in the source. The target assigns a new one.
     pub id: JobId,
     pub tube: TubeName,
@@ -20,7 +20,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn new(id: JobId, stats: &JobStats, delay: Seconds, body: Bytes) -> Self {
+    pub(crate) fn new(id: JobId, stats: &JobStats, delay: Seconds, body: Bytes) -> Self {
         Self {
             id,
             tube: stats.tube.clone(),
@@ -35,7 +35,7 @@ impl Job {
 
 /// A job that was copied to the target, and whose original may still be in the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PendingMove {
+pub(crate) struct PendingMove {
     pub source_id: JobId,
     pub target_id: JobId,
     pub tube: TubeName,

@@ -21,8 +21,8 @@ use super::{
     job::{Job, PendingMove},
     progress_file::ProgressFile,
     report::{job_count_text, print_dry_run},
-    source::{JobCounts, Source, SourceTube},
-    target::Target,
+    source::server::{JobCounts, Source, SourceTube},
+    target::server::Target,
 };
 use crate::{
     args::ImportArgs,
@@ -33,7 +33,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `trellis import --from`.
-pub(super) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
+pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     let unreachable = |error: ServerError| Failure::new(Exit::Unreachable, error.to_string());
     let from = Endpoint::new(from, args);
     let mut source = Source::connect(from).map_err(unreachable)?;

@@ -24,11 +24,11 @@ use super::job::{Job, PendingMove};
 use crate::exit::{Exit, Failure};
 
 /// The jobs that may be processed twice. Maps each source ID to the tube and, if known, the target ID.
-pub(super) type PossibleDuplicates = BTreeMap<JobId, (TubeName, Option<JobId>)>;
+pub(crate) type PossibleDuplicates = BTreeMap<JobId, (TubeName, Option<JobId>)>;
 
 /// The state of an import. Without `--progress` it has no file and exists only in memory.
 #[derive(Debug, Default)]
-pub(super) struct ProgressFile {
+pub(crate) struct ProgressFile {
     file: Option<(File, PathBuf)>,
     /// The jobs of the current batch that the target has not acknowledged. They may or may not have been inserted.
     unconfirmed: Vec<(JobId, TubeName)>,
@@ -47,7 +47,7 @@ impl ProgressFile {
     /// Opens or creates the file, locks it and replays its records. Its first line must equal `description`.
     ///
     /// `track_copied` enables [`Self::is_copied`], for sources from which jobs are not deleted.
-    pub(super) fn open(
+    pub(crate) fn open(
         path: Option<&Path>,
         description: &str,
         track_copied: bool,
@@ -94,7 +94,7 @@ impl ProgressFile {
     }
 
     /// Reads the progress of earlier runs, without creating, locking or changing the file.
-    pub(super) fn peek(path: Option<&Path>, description: &str) -> Result<Self, Failure> {
+    pub(crate) fn peek(path: Option<&Path>, description: &str) -> Result<Self, Failure> {
         let mut progress_file = Self::open(None, description, true)?;
         if let Some(path) = path
             && let Ok(file) = File::open(path)
@@ -213,45 +213,45 @@ impl ProgressFile {
         self.pending_moves.clear();
     }
 
-    pub(super) fn is_unfinished(&self, queue: &TubeName) -> bool {
+    pub(crate) fn is_unfinished(&self, queue: &TubeName) -> bool {
         self.unfinished.contains(queue.as_str())
     }
 
-    pub(super) fn unfinished(&self) -> Vec<String> {
+    pub(crate) fn unfinished(&self) -> Vec<String> {
         self.unfinished.iter().cloned().collect()
     }
 
     /// Records that the queue is about to be created.
-    pub(super) fn begin_queue(&mut self, queue: &TubeName) -> Result<(), Failure> {
+    pub(crate) fn begin_queue(&mut self, queue: &TubeName) -> Result<(), Failure> {
         self.unfinished.insert(queue.to_string());
         self.write(&format!("create {queue}\n"), true)
     }
 
     /// Records that the queue has all its settings.
-    pub(super) fn end_queue(&mut self, queue: &TubeName) -> Result<(), Failure> {
+    pub(crate) fn end_queue(&mut self, queue: &TubeName) -> Result<(), Failure> {
         self.unfinished.remove(queue.as_str());
         self.write(&format!("created {queue}\n"), false)
     }
 
     /// Returns the jobs of the current batch that the target has not acknowledged.
-    pub(super) fn unconfirmed(&self) -> &[(JobId, TubeName)] {
+    pub(crate) fn unconfirmed(&self) -> &[(JobId, TubeName)] {
         &self.unconfirmed
     }
 
     /// Returns the jobs of the current batch that were copied and may still be in the source.
-    pub(super) fn pending_moves(&self) -> &[PendingMove] {
+    pub(crate) fn pending_moves(&self) -> &[PendingMove] {
         &self.pending_moves
     }
 
     /// Returns whether this run or an earlier one has copied the job. This is always false without `track_copied`.
-    pub(super) fn is_copied(&self, source_id: JobId) -> bool {
+    pub(crate) fn is_copied(&self, source_id: JobId) -> bool {
         self.copied
             .as_ref()
             .is_some_and(|copied| copied.contains(&source_id))
     }
 
     /// Records that these jobs are about to be put. The record is synced, so that it survives a power failure.
-    pub(super) fn begin_batch(&mut self, jobs: &[Job]) -> Result<(), Failure> {
+    pub(crate) fn begin_batch(&mut self, jobs: &[Job]) -> Result<(), Failure> {
         self.batch_open = true;
         let mut line = "try".to_owned();
         for job in jobs {
@@ -262,7 +262,7 @@ impl ProgressFile {
     }
 
     /// Records that the target has acknowledged these jobs, given as source ID and target ID.
-    pub(super) fn record_copied(&mut self, ids: &[(JobId, JobId)]) -> Result<(), Failure> {
+    pub(crate) fn record_copied(&mut self, ids: &[(JobId, JobId)]) -> Result<(), Failure> {
         if ids.is_empty() {
             return Ok(());
         }
@@ -275,13 +275,13 @@ impl ProgressFile {
     }
 
     /// Records that the job's copy was deleted from the target.
-    pub(super) fn record_copy_deleted(&mut self, source_id: JobId) -> Result<(), Failure> {
+    pub(crate) fn record_copy_deleted(&mut self, source_id: JobId) -> Result<(), Failure> {
         self.mark_copy_deleted(source_id);
         self.write(&format!("back {source_id}\n"), false)
     }
 
     /// Records that the job may be processed twice.
-    pub(super) fn record_duplicate(
+    pub(crate) fn record_duplicate(
         &mut self,
         source_id: JobId,
         tube: &TubeName,
@@ -295,23 +295,23 @@ impl ProgressFile {
     }
 
     /// Returns the possible duplicates of this run and of earlier ones.
-    pub(super) fn into_duplicates(self) -> PossibleDuplicates {
+    pub(crate) fn into_duplicates(self) -> PossibleDuplicates {
         self.duplicates
     }
 
     /// Removes a pending move that needs no more work. Nothing is written to the file.
-    pub(super) fn complete_move(&mut self, source_id: JobId) {
+    pub(crate) fn complete_move(&mut self, source_id: JobId) {
         self.pending_moves
             .retain(|pending_move| pending_move.source_id != source_id);
     }
 
     /// Forgets the unconfirmed jobs, each of which was either rejected or recorded as a possible duplicate.
-    pub(super) fn clear_unconfirmed(&mut self) {
+    pub(crate) fn clear_unconfirmed(&mut self) {
         self.unconfirmed.clear();
     }
 
     /// Records that the current batch, if there is one, is complete.
-    pub(super) fn end_batch(&mut self) -> Result<(), Failure> {
+    pub(crate) fn end_batch(&mut self) -> Result<(), Failure> {
         if !self.batch_open {
             return Ok(());
         }

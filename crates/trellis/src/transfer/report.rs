@@ -6,14 +6,17 @@ use serde_json::{Map, Value, json};
 use trellis_cli::output::print;
 use trellis_types::TubeName;
 
-use super::{progress_file::PossibleDuplicates, restore::LIMIT_SETTINGS, source::JobCounts};
+use super::{progress_file::PossibleDuplicates, source::server::JobCounts};
+
+/// The names of the settings in `NewQueue::limits`.
+pub(crate) const LIMIT_SETTINGS: [&str; 4] = ["closed", "max_messages", "max_bytes", "ops_per_day"];
 
 /// The most tubes that a dry run lists in its text output.
 const LISTED_TUBES_MAX: usize = 50;
 
 /// The result of an import.
 #[derive(Debug, Default)]
-pub(super) struct Report {
+pub(crate) struct Report {
     pub moved: u64,
     pub duplicates: PossibleDuplicates,
     /// The jobs that were not moved, or `None` if the source could not be queried.
@@ -31,7 +34,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn json(&self, elapsed: Duration, error: Option<&str>) -> Value {
+    pub(crate) fn json(&self, elapsed: Duration, error: Option<&str>) -> Value {
         let duplicates = self
             .duplicates
             .iter()
@@ -50,7 +53,7 @@ impl Report {
         })
     }
 
-    pub(super) fn text(&self, elapsed: Duration) -> String {
+    pub(crate) fn text(&self, elapsed: Duration) -> String {
         let mut text = format!(
             "{} moved in {}\n",
             job_count_text(self.moved),
@@ -101,7 +104,7 @@ impl Report {
 }
 
 impl JobCounts {
-    pub(super) fn json(self) -> Value {
+    pub(crate) fn json(self) -> Value {
         json!({
             "ready": self.ready,
             "delayed": self.delayed,
@@ -111,7 +114,7 @@ impl JobCounts {
     }
 
     /// Lists the counts that are not zero.
-    pub(super) fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         let named = [
             (self.ready, "ready"),
             (self.delayed, "delayed"),
@@ -127,7 +130,7 @@ impl JobCounts {
 }
 
 /// Prints what an import would move.
-pub(super) fn print_dry_run(
+pub(crate) fn print_dry_run(
     mut tubes: Vec<(TubeName, JobCounts)>,
     damages: &[String],
     losses: &[String],
@@ -168,7 +171,7 @@ pub(super) fn print_dry_run(
 }
 
 /// Formats a number of jobs, as in `1 job` or `12,000 jobs`.
-pub(super) fn job_count_text(count: u64) -> String {
+pub(crate) fn job_count_text(count: u64) -> String {
     format!(
         "{} {}",
         with_commas(count),
@@ -177,7 +180,7 @@ pub(super) fn job_count_text(count: u64) -> String {
 }
 
 /// Formats a number with thousands separators, as in `12,000`.
-pub(super) fn with_commas(number: u64) -> String {
+pub(crate) fn with_commas(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3 + 1);
     for (index, digit) in digits.chars().enumerate() {
@@ -190,7 +193,7 @@ pub(super) fn with_commas(number: u64) -> String {
 }
 
 /// Formats a duration, as in `0.2 s`, `17 s`, `3 min` or `2 h`.
-pub(super) fn duration_text(time: Duration) -> String {
+pub(crate) fn duration_text(time: Duration) -> String {
     match time.as_secs() {
         0..=9 => format!("{:.1} s", time.as_secs_f64()),
         short @ 10..=119 => format!("{short} s"),

@@ -9,14 +9,14 @@ const NANOS_PER_SECOND: u64 = 1_000 * NANOS_PER_MS;
 
 /// A cluster time and the corresponding wall-clock time, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ClockPair {
+pub(crate) struct ClockPair {
     pub cluster: Timestamp,
     pub wall: u64,
 }
 
 impl ClockPair {
     /// Converts a cluster time to milliseconds since 1970.
-    pub(super) fn wall_ms(self, at: Timestamp) -> u64 {
+    pub(crate) fn wall_ms(self, at: Timestamp) -> u64 {
         self.wall_ns(at) / NANOS_PER_MS
     }
 
@@ -29,7 +29,7 @@ impl ClockPair {
 }
 
 /// Converts a job row to a binlog header. A reserved job becomes ready, as it does when beanstalkd restarts.
-pub(super) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
+pub(crate) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
     let (state, deadline_ns) = match job.state {
         JobState::Ready | JobState::Reserved { .. } => (State::Ready, 0),
         JobState::Delayed { until } => (State::Delayed, clock.wall_ns(until)),
@@ -54,7 +54,7 @@ pub(super) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
 }
 
 /// The fields of a job row that do not come from the binlog header.
-pub(super) struct JobRowExtras {
+pub(crate) struct JobRowExtras {
     pub id: JobId,
     pub tube: TubeId,
     /// The job's position in the order of burial, if it is buried.
@@ -63,7 +63,7 @@ pub(super) struct JobRowExtras {
 }
 
 /// Converts a binlog header to a job row, for a cluster whose time is `now` and counts milliseconds since 1970.
-pub(super) fn to_job_row(header: &Header, extras: &JobRowExtras, now: Timestamp) -> JobRow {
+pub(crate) fn to_job_row(header: &Header, extras: &JobRowExtras, now: Timestamp) -> JobRow {
     let seconds = |ns: u64| Seconds(u32::try_from(ns / NANOS_PER_SECOND).unwrap_or(u32::MAX));
     let until = Timestamp(header.deadline_ns.div_ceil(NANOS_PER_MS));
     JobRow {

@@ -60,7 +60,6 @@ const RESTRICTIONS: &[Restriction] = &[
             "crates/consensus/",
             "crates/store/src/log",
             "crates/store/src/tests/",
-            "crates/store/tests/",
             // Micro-benchmarks of the log.
             "tests/bench/benches/micro/store.rs",
         ],
@@ -187,6 +186,10 @@ fn check_manifest(manifest: &SourceFile, findings: &mut Vec<Finding>) {
             let Some(dependency) = name.strip_prefix("trellis-") else {
                 continue;
             };
+            // A crate enables a feature for its own tests by depending on itself.
+            if tests_only && dependency == crate_name {
+                continue;
+            }
             match layer_of(dependency) {
                 Some(dependency_layer) if dependency_layer >= layer => findings.push(error(format!("{crate_name} is on layer {layer}: it depends only on lower layers, not on {name}"))),
                 None if !tests_only => findings.push(error(format!(

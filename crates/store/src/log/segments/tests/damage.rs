@@ -118,7 +118,7 @@ fn a_misdirected_write_is_rejected() {
 }
 
 #[test]
-fn a_file_that_is_missing_is_noticed() {
+fn a_missing_segment_is_detected() {
     let (dir, segments, _) = filled_log();
     let image = dir.all_files();
     let mut live: Vec<_> = sector_headers(&segments)
@@ -141,7 +141,7 @@ fn a_file_that_is_missing_is_noticed() {
 }
 
 #[test]
-fn a_file_that_was_cut_off_is_noticed() {
+fn a_truncated_segment_is_detected() {
     let (dir, segments, _) = filled_log();
     let image = dir.all_files();
     // Truncate the file at and within every sector that is in use.

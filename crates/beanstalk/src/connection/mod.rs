@@ -1,0 +1,7 @@
+//! One client connection: the task that reads its requests, and the outbox and buffer through which replies are written.
+
+pub(crate) mod outbox;
+mod reader;
+mod write_buffer;
+
+pub(crate) use reader::{Connection, serve};

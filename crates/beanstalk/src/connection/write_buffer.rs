@@ -1,0 +1,369 @@
+//! Buffers the replies that a connection's socket has not accepted yet.
+//!
+//! Replies are encoded into a scratch buffer and, if nothing is waiting, written directly from there. The remainder is
+//! queued as [`WriteChunk`]s. A reply whose body is on disk stays unencoded until it reaches the front of the queue, so
+//! a client that does not read uses little memory.
+
+use std::{
+    collections::VecDeque,
+    io::{self, IoSlice},
+    sync::Arc,
+};
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use trellis_node::SessionReply;
+use trellis_wire::beanstalk::Reply;
+
+use crate::{
+    encode::{self, EncodedReply, PendingBodyReply},
+    socket::Socket,
+};
+
+/// The reader stops submitting requests while this many bytes of replies are unwritten. Together with the pipeline
+/// limit, this bounds the memory of a client that does not read.
+pub(crate) const BUFFERED_BYTES_MAX: usize = 64 * 1024;
+
+/// The most body bytes that one connection fetches from disk at a time. A single body may be larger.
+const FETCH_BYTES_MAX: usize = 256 * 1024;
+
+/// The most slices in one vectored write.
+const WRITE_SLICES_MAX: usize = 16;
+
+/// The unwritten replies of one connection, in order. No method blocks; [`Self::next_step`] returns what the caller
+/// must wait for.
+pub(crate) struct WriteBuffer {
+    /// Cleared when the connection ends, because the node may keep the reply sink, and thus this buffer, for longer.
+    socket: Option<Arc<Socket>>,
+    chunks: VecDeque<WriteChunk>,
+    /// All unwritten bytes, including bodies that are on disk or being fetched.
+    bytes: usize,
+    /// The part of `bytes` that the queued chunks keep in memory.
+    memory_bytes: usize,
+    /// Whether the connection has made progress since the last call of [`Self::take_progress`].
+    progressed: bool,
+    /// The size of the bodies that were removed from the front to be read from disk. Nothing may be written until they
+    /// are back.
+    fetching_bytes: Option<usize>,
+    /// The memory budget has admitted the current fetch.
+    fetch_admitted: bool,
+    /// Only the connection's own task writes, because the socket uses TLS.
+    defers_writes: bool,
+}
+
+/// A part of the buffered output.
+pub(crate) enum WriteChunk {
+    Encoded(BytesMut),
+    /// A large body, which is not copied. Its reply line and trailing CRLF are in the adjacent chunks.
+    Body(Bytes),
+    /// A reply that is not encoded yet, and the bytes of memory that are counted for its body.
+    Pending(PendingBodyReply, usize),
+}
+
+/// What the writer must do before it can write more.
+pub(crate) enum WriteStep {
+    /// The buffer is empty.
+    Idle,
+    /// Wait until the socket is writable.
+    WaitWritable,
+    /// Read the bodies of these replies from disk, then call [`WriteBuffer::complete_fetch`].
+    Fetch(Vec<PendingBodyReply>),
+}
+
+impl WriteChunk {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Encoded(encoded) => encoded.len(),
+            Self::Body(body) => body.len(),
+            Self::Pending(pending, _) => pending.bytes(),
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Pending(_, memory_bytes) => *memory_bytes,
+            loaded => loaded.bytes(),
+        }
+    }
+
+    fn as_slice(&self) -> Option<&[u8]> {
+        match self {
+            Self::Encoded(encoded) => Some(encoded),
+            Self::Body(body) => Some(body),
+            Self::Pending(..) => None,
+        }
+    }
+}
+
+impl WriteBuffer {
+    pub(crate) fn new(socket: Arc<Socket>) -> Self {
+        Self {
+            defers_writes: socket.encrypts(),
+            socket: Some(socket),
+            chunks: VecDeque::new(),
+            bytes: 0,
+            memory_bytes: 0,
+            progressed: false,
+            fetching_bytes: None,
+            fetch_admitted: false,
+        }
+    }
+
+    /// Returns the number of unwritten bytes, including bodies on disk.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the number of chunks, which approximates the number of buffered replies with a body. Each uses some
+    /// memory even if its body is on disk.
+    pub(crate) fn chunk_count(&self) -> usize {
+        self.chunks.len()
+    }
+
+    /// Returns the bytes in memory, including those of an admitted fetch.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let reserved = self
+            .fetching_bytes
+            .filter(|_| self.fetch_admitted)
+            .unwrap_or(0);
+        self.memory_bytes + reserved
+    }
+
+    /// Returns whether bytes were written, or a fetch completed, since the last call.
+    pub(crate) fn take_progress(&mut self) -> bool {
+        std::mem::take(&mut self.progressed)
+    }
+
+    /// Records that the memory budget has admitted the current fetch.
+    pub(crate) fn admit_fetch(&mut self) {
+        self.fetch_admitted = true;
+    }
+
+    /// Returns whether everything has been written.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.chunks.is_empty() && self.fetching_bytes.is_none()
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.socket.is_none()
+    }
+
+    /// Drops the socket and all buffered replies.
+    pub(crate) fn close(&mut self) {
+        self.socket = None;
+        self.chunks = VecDeque::new();
+        self.bytes = 0;
+        self.memory_bytes = 0;
+        self.fetching_bytes = None;
+    }
+
+    /// Appends a reply. Encoded bytes collect in `scratch`, which logically follows the queued chunks.
+    pub(crate) fn push_reply(&mut self, session_reply: SessionReply, scratch: &mut BytesMut) {
+        match encode::to_wire(session_reply) {
+            EncodedReply::Complete(reply) => self.append(&reply, scratch),
+            // A body in memory is encoded at once only while little is buffered. Otherwise it stays pinned, so that
+            // memory does not fill with copies for a client that is not reading.
+            EncodedReply::NeedsBody(pending) => {
+                match pending
+                    .in_memory()
+                    .filter(|_| scratch.len() + self.bytes < BUFFERED_BYTES_MAX)
+                {
+                    Some(reply) => self.append(&reply, scratch),
+                    None => {
+                        self.push_scratch(scratch);
+                        // Consecutive replies for one job share the body's memory, so only the first counts it. The
+                        // next one is counted when it reaches the front and is encoded.
+                        let same_job = matches!(
+                            self.chunks.back(),
+                            Some(WriteChunk::Pending(last, _)) if last.job() == pending.job()
+                        );
+                        let memory_bytes = if same_job { 0 } else { pending.memory_bytes() };
+                        self.push(WriteChunk::Pending(pending, memory_bytes));
+                    }
+                }
+            }
+        }
+    }
+
+    fn append(&mut self, reply: &Reply, scratch: &mut BytesMut) {
+        if let Some(body) = encode::append_reply(reply, scratch) {
+            self.push_scratch(scratch);
+            self.push(WriteChunk::Body(body));
+            scratch.extend_from_slice(b"\r\n");
+        }
+    }
+
+    fn push(&mut self, chunk: WriteChunk) {
+        self.bytes += chunk.bytes();
+        self.memory_bytes += chunk.memory_bytes();
+        self.chunks.push_back(chunk);
+    }
+
+    /// Moves the contents of `scratch` to the end of the queue.
+    fn push_scratch(&mut self, scratch: &mut BytesMut) {
+        if scratch.is_empty() {
+            return;
+        }
+        self.bytes += scratch.len();
+        self.memory_bytes += scratch.len();
+        match self.chunks.back_mut() {
+            Some(WriteChunk::Encoded(encoded)) => encoded.extend_from_slice(scratch),
+            _ => self
+                .chunks
+                .push_back(WriteChunk::Encoded(BytesMut::from(&scratch[..]))),
+        }
+        scratch.clear();
+    }
+
+    /// If only the connection's task may write, queues `scratch` and returns true.
+    pub(crate) fn defer_write(&mut self, scratch: &mut BytesMut) -> bool {
+        if self.defers_writes {
+            self.push_scratch(scratch);
+        }
+        self.defers_writes
+    }
+
+    /// Writes the queued chunks and then `scratch`, and queues whatever the socket does not accept.
+    pub(crate) fn flush_with(&mut self, scratch: &mut BytesMut) -> io::Result<()> {
+        if self.chunks.is_empty() && self.fetching_bytes.is_none() {
+            if let Some(socket) = &self.socket {
+                while !scratch.is_empty() {
+                    match socket.try_write(scratch) {
+                        Ok(count) => {
+                            self.progressed |= count > 0;
+                            scratch.advance(count);
+                        }
+                        Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                        Err(error) => {
+                            scratch.clear();
+                            return Err(error);
+                        }
+                    }
+                }
+            }
+            self.push_scratch(scratch);
+            return Ok(());
+        }
+        self.push_scratch(scratch);
+        self.flush()
+    }
+
+    /// Writes queued chunks until the socket is full or a body must be fetched.
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
+        let Some(socket) = self.socket.clone() else {
+            return Ok(());
+        };
+        while self.fetching_bytes.is_none() && self.prepare_front() {
+            let mut slices = [IoSlice::new(&[]); WRITE_SLICES_MAX];
+            let mut count = 0;
+            for (slice, bytes) in slices
+                .iter_mut()
+                .zip(self.chunks.iter().map_while(WriteChunk::as_slice))
+            {
+                *slice = IoSlice::new(bytes);
+                count += 1;
+            }
+            match socket.try_write_vectored(&slices[..count]) {
+                Ok(written) => self.advance(written),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            }
+        }
+        if self.chunks.is_empty() && self.chunks.capacity() > WRITE_SLICES_MAX {
+            self.chunks = VecDeque::new();
+        }
+        Ok(())
+    }
+
+    /// Returns whether the first chunk can be written. A pending reply is encoded first if its body is in memory.
+    fn prepare_front(&mut self) -> bool {
+        let Some(WriteChunk::Pending(pending, memory_bytes)) = self.chunks.front() else {
+            return !self.chunks.is_empty();
+        };
+        let (Some(reply), bytes, memory_bytes) =
+            (pending.in_memory(), pending.bytes(), *memory_bytes)
+        else {
+            return false;
+        };
+        self.chunks.pop_front();
+        self.bytes -= bytes;
+        self.memory_bytes -= memory_bytes;
+        let mut encoded = BytesMut::new();
+        if let Some(body) = encode::append_reply(&reply, &mut encoded) {
+            self.push_front(WriteChunk::Encoded(BytesMut::from(&b"\r\n"[..])));
+            self.push_front(WriteChunk::Body(body));
+        }
+        self.push_front(WriteChunk::Encoded(encoded));
+        true
+    }
+
+    fn push_front(&mut self, chunk: WriteChunk) {
+        self.bytes += chunk.bytes();
+        self.memory_bytes += chunk.memory_bytes();
+        self.chunks.push_front(chunk);
+    }
+
+    /// Removes `written` bytes from the front.
+    fn advance(&mut self, mut written: usize) {
+        self.bytes -= written;
+        self.memory_bytes -= written;
+        self.progressed |= written > 0;
+        while let Some(front) = self.chunks.front_mut() {
+            let length = front.bytes();
+            if length > written {
+                match front {
+                    WriteChunk::Encoded(encoded) => encoded.advance(written),
+                    WriteChunk::Body(body) => body.advance(written),
+                    WriteChunk::Pending(..) => {}
+                }
+                return;
+            }
+            if matches!(front, WriteChunk::Pending(..)) {
+                return;
+            }
+            written -= length;
+            self.chunks.pop_front();
+        }
+    }
+
+    /// Returns what to do after [`Self::flush`] has written what it could.
+    pub(crate) fn next_step(&mut self) -> WriteStep {
+        match self.chunks.front() {
+            Some(WriteChunk::Pending(..)) => WriteStep::Fetch(self.begin_fetch()),
+            Some(_) => WriteStep::WaitWritable,
+            None => WriteStep::Idle,
+        }
+    }
+
+    /// Puts the fetched replies back at the front.
+    pub(crate) fn complete_fetch(&mut self, chunks: Vec<WriteChunk>) {
+        self.bytes -= self.fetching_bytes.take().unwrap_or(0);
+        self.fetch_admitted = false;
+        // This counts as progress, so that the time spent on the disk does not make the client look stalled.
+        self.progressed = true;
+        chunks
+            .into_iter()
+            .rev()
+            .for_each(|chunk| self.push_front(chunk));
+    }
+
+    /// Removes pending replies from the front, up to [`FETCH_BYTES_MAX`] but at least one. Writing is suspended until
+    /// [`Self::complete_fetch`].
+    fn begin_fetch(&mut self) -> Vec<PendingBodyReply> {
+        let mut taken = Vec::new();
+        let mut bytes = 0;
+        while let Some(WriteChunk::Pending(pending, memory_bytes)) = self.chunks.front() {
+            if bytes > 0 && bytes + pending.bytes() > FETCH_BYTES_MAX {
+                break;
+            }
+            bytes += pending.bytes();
+            self.memory_bytes -= memory_bytes;
+            if let Some(WriteChunk::Pending(pending, _)) = self.chunks.pop_front() {
+                taken.push(pending);
+            }
+        }
+        self.fetching_bytes = Some(bytes);
+        taken
+    }
+}

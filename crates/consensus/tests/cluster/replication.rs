@@ -1,0 +1,286 @@
+//! Tests of replication, crashes and `apply` in an in-memory cluster.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+use trellis_consensus::{Payload, ProposeError, Role, StateStore};
+use trellis_queue::{BatchStatus, Event, LeaderCommand};
+use trellis_rpc::codec::encode_leader_command;
+use trellis_types::NodeId;
+
+use crate::support::{self, Cluster, TEST_TIMEOUT, eventually, put_batch};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_nodes_elect_apply_in_order_and_agree() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let index = cluster.put(50).await;
+    cluster.wait_for_agreement(index).await;
+
+    for node in cluster.nodes.values() {
+        assert_eq!(
+            node.consensus
+                .with_machine(|machine| machine.server().ready),
+            50
+        );
+        let events = node.observer.0.lock();
+        let positions: Vec<_> = events
+            .applied
+            .iter()
+            .map(|(position, _)| *position)
+            .collect();
+        assert!(
+            positions.is_sorted_by(|a, b| a.index < b.index),
+            "{positions:?}"
+        );
+        assert!(events.rounds > 0);
+        let machine_events = events
+            .applied
+            .iter()
+            .flat_map(|(_, outcome)| &outcome.events);
+        let seqs: Vec<_> = machine_events
+            .filter_map(|event| match event {
+                Event::Batch {
+                    seq,
+                    status: BatchStatus::Applied(_),
+                    ..
+                } => Some(*seq),
+                _ => None,
+            })
+            .collect();
+        assert_eq!(seqs, (1..=50).collect::<Vec<_>>());
+        assert!(
+            events
+                .applied
+                .iter()
+                .all(|(_, outcome)| outcome.changes.is_empty())
+        );
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proposal_for_an_earlier_term_is_refused() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let old = cluster.leader().await;
+    let term = cluster.roles()[&old]
+        .leader_term()
+        .expect("the node is the leader");
+
+    let consensus = cluster.node(old).consensus.clone();
+    let refused = consensus
+        .propose(term - 1, put_batch(1, 1, b""))
+        .await
+        .expect("raft runs")
+        .await;
+    assert!(
+        matches!(refused, Err(ProposeError::NotLeader { .. })),
+        "{refused:?}"
+    );
+
+    // Isolate the leader until another is elected, then reconnect it so that it learns of the new term.
+    cluster.network.isolate(NodeId(old));
+    cluster.leader_other_than(&[old]).await;
+    cluster.network.heal();
+    eventually("step-down", || match cluster.roles()[&old] {
+        Role::Leader { term: current } if current == term => Err("it still leads".into()),
+        _ => Ok(()),
+    })
+    .await;
+    let refused = consensus
+        .propose(term, put_batch(1, 1, b""))
+        .await
+        .expect("raft runs")
+        .await;
+    assert!(
+        matches!(refused, Err(ProposeError::NotLeader { .. })),
+        "{refused:?}"
+    );
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proposal_in_flight_at_shutdown_has_an_unknown_outcome() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let leader = cluster.leader().await;
+    for node in cluster.nodes.values() {
+        node.log.hold_syncs(true);
+    }
+    let term = cluster.roles()[&leader]
+        .leader_term()
+        .expect("the node is the leader");
+    let consensus = cluster.node(leader).consensus.clone();
+    let proposal = consensus
+        .propose(term, put_batch(1, 1, b""))
+        .await
+        .expect("raft runs");
+    consensus.shutdown().await;
+    let result = timeout(TEST_TIMEOUT, proposal)
+        .await
+        .expect("the proposal resolves");
+    assert_eq!(result, Err(ProposeError::OutcomeUnknown));
+    assert!(matches!(
+        consensus.propose(term, put_batch(1, 1, b"")).await,
+        Err(ProposeError::Stopped)
+    ));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledged_entries_survive_a_power_failure_of_all_nodes() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    for node in cluster.nodes.values() {
+        // The stored states stop advancing and log syncs are slow, so recovery depends on the logs.
+        node.state.hold_windows(true);
+        node.log.delay_syncs(Duration::from_millis(2));
+    }
+    let durable_before: Vec<_> = cluster
+        .nodes
+        .values()
+        .map(|node| node.state.durable_position())
+        .collect();
+    cluster.open_incarnation().await;
+    cluster.put(20).await;
+    for (id, durable_before) in (1..=3).zip(durable_before) {
+        assert_eq!(cluster.node(id).state.durable_position(), durable_before);
+    }
+    cluster.crash_all().await;
+    let index = cluster.put(1).await;
+    cluster.wait_for_agreement(index).await;
+    let ready = cluster
+        .node(1)
+        .consensus
+        .with_machine(|machine| machine.server().ready);
+    assert_eq!(ready, 21);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stored_state_is_never_ahead_of_the_synced_log() {
+    let mut cluster = Cluster::with_nodes(1).await;
+    cluster.open_incarnation().await;
+    let index = cluster.put(3).await;
+    let node = cluster.node(1);
+    eventually("stored state", || match node.state.durable_position() {
+        Some(written) if written.index >= index => Ok(()),
+        written => Err(format!("{written:?}")),
+    })
+    .await;
+    let flushed = node.consensus.flushed().expect("entries are durable");
+    assert!(node.state.durable_position().expect("written").index <= flushed.index);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn before_run_a_node_rejects_messages_but_reports_its_recovered_state() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let index = cluster.put(3).await;
+    cluster.wait_for_agreement(index).await;
+    let membership = cluster.node(3).consensus.membership();
+    let (log, state) = (cluster.node(3).log.crash(), cluster.node(3).state.crash());
+    cluster.stop(3).await;
+
+    let node = support::build(3, log, state, cluster.network.transport(NodeId(3))).await;
+    assert_eq!(*node.consensus.role().borrow(), Role::Stopped);
+    assert_eq!(node.consensus.membership(), membership);
+    assert!(node.consensus.metrics().term >= 1);
+    assert_eq!(node.consensus.flushed().map(|last| last.index), Some(index));
+    let refused = node
+        .consensus
+        .inbound()
+        .vote(Default::default())
+        .await
+        .expect_err("refused");
+    assert_eq!(refused.code(), tonic::Code::Unavailable);
+    assert!(
+        node.consensus
+            .inbound()
+            .append(futures::stream::empty())
+            .is_err()
+    );
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_nodes_skip_undecodable_batches_and_commands() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let garbage = Bytes::from_static(b"no batch at all");
+    let mut payload = put_batch(1, 1, b"x");
+    payload.batches.insert(0, garbage.clone());
+    payload.leader_commands.push(garbage.clone());
+    let index = cluster.propose(payload).await;
+    cluster.wait_for_agreement(index).await;
+    let only_garbage = Payload {
+        batches: vec![garbage],
+        ..Payload::default()
+    };
+    let index = cluster.propose(only_garbage).await;
+    cluster.wait_for_agreement(index).await;
+    for node in cluster.nodes.values() {
+        assert_eq!(
+            node.consensus
+                .with_machine(|machine| machine.server().ready),
+            1
+        );
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_commands_are_applied_before_the_batches_of_their_entry() {
+    let mut cluster = Cluster::with_nodes(1).await;
+    let mut payload = put_batch(1, 1, b"x");
+    payload
+        .leader_commands
+        .push(encode_leader_command(&LeaderCommand::OpenIncarnation(
+            support::incarnation(),
+        )));
+    cluster.propose(payload).await;
+    let ready = cluster
+        .node(1)
+        .consensus
+        .with_machine(|machine| machine.server().ready);
+    assert_eq!(ready, 1, "the incarnation was opened first");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn apply_waits_until_the_state_store_has_capacity() {
+    let mut cluster = Cluster::with_nodes(1).await;
+    cluster.open_incarnation().await;
+    let before = cluster.put(1).await;
+    let node = cluster.node(1);
+    let term = cluster.roles()[&1]
+        .leader_term()
+        .expect("the only node is the leader");
+    node.state.set_windows_max(4);
+    node.state.hold_windows(true);
+    let mut proposals = Vec::new();
+    for seq in 2..=20 {
+        proposals.push(
+            node.consensus
+                .propose(term, put_batch(seq, 1, b""))
+                .await
+                .expect("raft runs"),
+        );
+    }
+    eventually("full windows", || match node.state.has_capacity() {
+        false => Ok(()),
+        true => Err(format!("{} applied", node.applied())),
+    })
+    .await;
+    assert!(node.applied() <= before + 4);
+    node.state.hold_windows(false);
+    for proposal in proposals {
+        timeout(TEST_TIMEOUT, proposal)
+            .await
+            .expect("in time")
+            .expect("applied");
+    }
+    cluster.shutdown().await;
+}

@@ -1,0 +1,77 @@
+//! The arguments of `trellis tubes`.
+
+use clap::Subcommand;
+use trellis_cli::{
+    admin::top::TubeOrder,
+    args::{AdminArgs, CommonArgs},
+    confirm::ConfirmArgs,
+    queues::{FilterArgs, PageArgs},
+};
+
+/// Subcommands of `trellis tubes`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TubesCommand {
+    /// List up to 100 tubes with their job counts.
+    #[command(aliases = ["ls"])]
+    List {
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// HTTP API endpoint to use instead of the admin endpoint.
+        #[arg(long, value_name = "URL")]
+        api: Option<String>,
+        /// Sort order.
+        #[arg(long, value_enum, default_value = "backlog")]
+        sort: TubeOrder,
+        /// List only tubes whose name starts with this prefix.
+        #[arg(long, default_value = "")]
+        prefix: String,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Assign tubes to a group (shard).
+    ///
+    /// The tubes must have no jobs.
+    Place {
+        /// Tube name, or a prefix followed by *.
+        pattern: String,
+        /// Group number. With several numbers, separated by commas, each tube is assigned to one of them by its name.
+        #[arg(long, value_name = "GROUP", required = true, value_delimiter = ',')]
+        group: Vec<u16>,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Remove a placement rule.
+    ///
+    /// Tubes that change their group as a result must be empty.
+    Unplace {
+        /// Pattern of the rule, as shown by `trellis group list`.
+        pattern: String,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// List jobs without changing them.
+    #[command(aliases = ["messages"])]
+    Jobs {
+        /// Tube name.
+        tube: String,
+        #[command(flatten)]
+        filter: FilterArgs,
+        #[command(flatten)]
+        page: PageArgs,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Delete jobs, except reserved ones.
+    #[command(aliases = ["purge"])]
+    Clear {
+        /// Tube name.
+        tube: String,
+        #[command(flatten)]
+        filter: FilterArgs,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}

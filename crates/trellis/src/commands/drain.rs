@@ -1,0 +1,49 @@
+//! `trellis drain`: starts a drain on a node and, with `--wait`, polls its progress.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::{Value, json};
+use trellis_cli::{admin::status::print_result, args::NodeArgs, output::print};
+use trellis_node::upkeep::DRAINED;
+
+use crate::exit::{Exit, Failure};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time that the node gets beyond `--wait`, to transfer leadership and close its remaining connections.
+const GRACE_PERIOD: Duration = Duration::from_secs(20);
+
+/// Starts a drain that may wait for up to `seconds`, and prints the node's progress until it is drained.
+///
+/// It fails if the node stops responding or needs more than `seconds` plus [`GRACE_PERIOD`].
+pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failure> {
+    let node = admin.connect()?;
+    let path = format!("/v1/drain?wait={seconds}");
+    let deadline = Instant::now() + Duration::from_secs(seconds) + GRACE_PERIOD;
+    node.post(&path, &json!({}))?.into_result()?;
+    let mut last_step = String::new();
+    while last_step != DRAINED {
+        if Instant::now() >= deadline {
+            return Err(Failure::new(
+                Exit::Failed,
+                format!("the drain timed out: {last_step}"),
+            ));
+        }
+        thread::sleep(POLL_INTERVAL);
+        let status = node.get("/v1/status")?.into_result()?;
+        let step = status.get("drain").and_then(Value::as_str);
+        if let Some(step) = step.filter(|step| *step != last_step) {
+            print(&format!("{step}\n"));
+            last_step = step.to_owned();
+        }
+    }
+    Ok(())
+}
+
+/// Runs `trellis drain` without `--wait`.
+pub(super) fn run(admin: &NodeArgs) -> Result<(), Failure> {
+    print_result(admin.connect()?.post("/v1/drain", &json!({}))?)
+}

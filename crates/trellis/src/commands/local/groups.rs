@@ -1,0 +1,36 @@
+//! Connects the Raft groups of `trellis local --groups` into one sharded cluster.
+
+use serde_json::json;
+use trellis_cli::client::{Client, Credentials};
+
+use super::ports::Ports;
+
+/// Adds the other groups to the routing table of the first, skipping those that it already lists. `groups` holds the
+/// ports of one node of each group.
+pub(super) fn connect(groups: &[Ports]) -> Result<(), String> {
+    let Some((first, others)) = groups
+        .split_first()
+        .filter(|(_, others)| !others.is_empty())
+    else {
+        return Ok(());
+    };
+    let result = |failure: crate::exit::Failure| failure.message;
+    let admin = Client::new(
+        &format!("127.0.0.1:{}", first.admin),
+        &Credentials::default(),
+    )
+    .map_err(result)?;
+    let listed = admin
+        .get("/v1/groups")
+        .and_then(|result| result.into_result());
+    let listed = listed.map_err(result)?;
+    let listed = listed["groups"].as_array().map_or(0, Vec::len);
+    for other in others.iter().skip(listed.saturating_sub(1)) {
+        let address = json!({ "address": format!("127.0.0.1:{}", other.peers) });
+        let added = admin.post("/v1/groups", &address);
+        added
+            .and_then(|result| result.into_result())
+            .map_err(result)?;
+    }
+    Ok(())
+}

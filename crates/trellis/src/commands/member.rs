@@ -1,0 +1,86 @@
+//! `trellis member`: lists and changes the members of a cluster.
+
+use std::path::Path;
+
+use serde_json::json;
+use trellis_cli::{
+    admin::status::{member_table, print_result},
+    output::print,
+};
+use trellis_rpc::ClusterId;
+
+use crate::{
+    args::MemberCommand,
+    exit::{Exit, Failure},
+    serve::storage,
+};
+
+/// Runs the subcommands of `trellis member`.
+pub(super) fn run(command: MemberCommand) -> Result<(), Failure> {
+    match command {
+        MemberCommand::List { admin, json } => {
+            let members = admin.connect()?.get("/v1/members")?.into_result()?;
+            if json {
+                print(&format!("{members:#}\n"));
+            } else {
+                print(&member_table(&members));
+            }
+            Ok(())
+        }
+        MemberCommand::Add { address, admin } => {
+            let body = json!({ "address": address });
+            print_result(admin.connect()?.post("/v1/members", &body)?)
+        }
+        MemberCommand::Remove {
+            member,
+            force,
+            admin,
+        } => {
+            // The argument is inserted into a URL path without escaping.
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+            if member.is_empty() || !member.bytes().all(is_allowed) {
+                return Err(Failure::new(
+                    Exit::Usage,
+                    format!(
+                        "invalid MEMBER {member:?}; expected a name or an ID (16 hexadecimal digits)"
+                    ),
+                ));
+            }
+            let path = format!("/v1/members/{member}?force={force}");
+            print_result(admin.connect()?.delete(&path)?)
+        }
+        MemberCommand::TransferLeader { member, admin } => {
+            let body = json!({ "to": member });
+            print_result(admin.connect()?.post("/v1/transfer-leader", &body)?)
+        }
+        MemberCommand::Unbind {
+            new_cluster: Some(id),
+            data_dir: Some(dir),
+            ..
+        } => bind_copied_dir(&dir, &id),
+        MemberCommand::Unbind { admin, .. } => {
+            print_result(admin.connect()?.post("/v1/unbind", &json!({}))?)
+        }
+    }
+}
+
+/// Binds the node in a copied data directory to the cluster `id`, or to a new random cluster ID if `id` is empty.
+fn bind_copied_dir(dir: &Path, id: &str) -> Result<(), Failure> {
+    let cluster = match id {
+        "" => ClusterId(rand::random::<u128>().max(1)),
+        id => ClusterId::parse(&id.to_lowercase())
+            .filter(|cluster| *cluster != ClusterId::NONE)
+            .ok_or_else(|| {
+                let reason =
+                    format!("invalid --new-cluster {id:?}; expected 32 hexadecimal digits");
+                Failure::new(Exit::Usage, reason)
+            })?,
+    };
+    trellis_store::bind_copy(dir, cluster).map_err(storage::open_failure)?;
+    print(&format!(
+        "the node in {} now belongs to cluster {cluster}: repeat this for the other copied directories with \
+         `--new-cluster={cluster}`, then start all nodes with their new addresses in initial_members\n",
+        dir.display()
+    ));
+    Ok(())
+}

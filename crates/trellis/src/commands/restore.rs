@@ -1,0 +1,148 @@
+//! `trellis restore`: creates the first node of a new cluster from a backup.
+
+use std::{
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::json;
+use trellis_cli::output::print;
+use trellis_store::{BackupReader, NewNode, RestoreError, StoreOptions, contains_node, restore};
+
+use crate::{
+    args::ServeArgs,
+    backup::{
+        self,
+        reader::{backup_failure, open},
+        summary,
+    },
+    config::settings::{Settings, load_settings},
+    exit::{Exit, Failure},
+    peers,
+    progress::Progress,
+    serve::{process::restrict_umask, storage},
+    utc,
+};
+
+/// How long `--if-empty` waits for the other configured nodes to respond. It then fails with [`Exit::Temporary`], so
+/// that its caller can retry.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(600);
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs `trellis restore`.
+pub(crate) fn run(
+    file: &Path,
+    if_empty: bool,
+    as_json: bool,
+    serve: &ServeArgs,
+) -> Result<(), Failure> {
+    let (_, settings) = load_settings(serve)?;
+    if let Some(reason) = skip_reason(&settings, if_empty)? {
+        match as_json {
+            true => print(&format!(
+                "{:#}\n",
+                json!({ "restored": false, "why": reason })
+            )),
+            false => print(&format!("nothing to do: {reason}\n")),
+        }
+        return Ok(());
+    }
+    restrict_umask();
+    // A failed restore leaves the data directory empty, so an older backup can be tried next.
+    backup::with_latest(file, |file| restore_file(file, &settings, as_json))
+}
+
+fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), Failure> {
+    let dir = &settings.data_dir;
+    let (name, mut reader) = open(file)?;
+    let header = reader.header().clone();
+    if !as_json {
+        eprintln!(
+            "restoring {name}, written {} ({} ago): jobs completed since then will run again, and jobs added since \
+             then are missing",
+            utc::format_time(header.written_at_ms),
+            utc::format_age(header.written_at_ms)
+        );
+    }
+    let mut progress = Progress::new(as_json);
+    let on_progress = |reader: &BackupReader<_>| progress.update_backup("restoring", reader);
+    let node = NewNode {
+        name: settings.name.clone(),
+        address: settings.peer_address.clone(),
+    };
+    let options = StoreOptions::default().scaled_to_memory(settings.memory_bytes_max);
+    let restored = restore(dir, &mut reader, &node, options, on_progress);
+    drop(progress);
+    let restored = restored.map_err(|error| match error {
+        RestoreError::DataDir(error) => storage::open_failure(error),
+        RestoreError::Backup(error) => backup_failure(&name, &error),
+    })?;
+    if as_json {
+        let mut report = summary::to_json(&name, &header, reader.trailer(), reader.bytes_read());
+        report["restored"] = true.into();
+        report["new_cluster"] = restored.cluster.to_string().into();
+        report["new_node"] = restored.node.to_string().into();
+        print(&format!("{report:#}\n"));
+        return Ok(());
+    }
+    print(&format!(
+        "restored {} jobs to {} as cluster {}: start {} with `trellis serve` and the same settings, and the other \
+         nodes with empty directories\n",
+        restored.jobs,
+        dir.display(),
+        restored.cluster,
+        settings.name,
+    ));
+    Ok(())
+}
+
+/// Returns why `--if-empty` should skip the restore, or `None` if the restore should proceed.
+///
+/// # Errors
+///
+/// Without `if_empty`, it fails if another configured node belongs to a cluster, because both clusters would run the
+/// same jobs. With `if_empty`, it fails if a configured node does not respond within [`MEMBERS_TIMEOUT`].
+fn skip_reason(settings: &Settings, if_empty: bool) -> Result<Option<String>, Failure> {
+    let dir = &settings.data_dir;
+    if if_empty && contains_node(dir) {
+        return Ok(Some(format!("{} already contains a node", dir.display())));
+    }
+    let started_at = Instant::now();
+    loop {
+        let survey = peers::survey_blocking(settings, peers::configured(settings))?;
+        let mut members_with_log = survey.iter().filter_map(|(member, survey)| {
+            let response = survey.as_ref().ok().filter(|response| response.has_log)?;
+            Some((&member.address, response.cluster?))
+        });
+        if let Some((address, cluster)) = members_with_log.next() {
+            let description = format!("{address} is a node of cluster {cluster}");
+            return match if_empty {
+                true => Ok(Some(format!("{description}, which this node can join"))),
+                false => Err(Failure::new(
+                    Exit::Failed,
+                    format!(
+                        "{description}: stop all nodes of the old cluster first, or both clusters would run the same \
+                         jobs; to test a restore alongside it, give this node a separate initial_members"
+                    ),
+                )),
+            };
+        }
+        let unreachable = survey.iter().find_map(|(member, survey)| {
+            let reason = survey.as_ref().err()?;
+            Some(format!("{}: {reason}", member.address))
+        });
+        let Some(unreachable) = unreachable.filter(|_| if_empty) else {
+            return Ok(None);
+        };
+        if started_at.elapsed() > MEMBERS_TIMEOUT {
+            let reason = format!("some initial members do not respond ({unreachable})");
+            return Err(Failure::new(Exit::Temporary, reason));
+        }
+        eprintln!(
+            "waiting for all initial members to respond, in case their cluster is still running ({unreachable})"
+        );
+        thread::sleep(POLL_INTERVAL);
+    }
+}

@@ -1,0 +1,39 @@
+//! `trellis tubes`: inspects, clears and places tubes.
+
+use trellis_cli::{
+    admin::{groups, top},
+    queues,
+};
+
+use crate::{args::TubesCommand, exit::Failure};
+
+/// Runs the subcommands of `trellis tubes`.
+pub(super) fn run(command: TubesCommand) -> Result<(), Failure> {
+    match command {
+        TubesCommand::List {
+            admin,
+            api,
+            sort,
+            prefix,
+            json,
+        } => top::tubes(&admin, api.as_deref(), sort, &prefix, json),
+        TubesCommand::Place {
+            pattern,
+            group,
+            admin,
+        } => groups::place(&pattern, &group, &admin),
+        TubesCommand::Unplace { pattern, admin } => groups::place(&pattern, &[], &admin),
+        TubesCommand::Jobs {
+            tube,
+            filter,
+            page,
+            common,
+        } => queues::messages(&tube, &filter, &page, &common),
+        TubesCommand::Clear {
+            tube,
+            filter,
+            confirm,
+            common,
+        } => queues::purge(&tube, &[], &filter, &confirm, &common),
+    }
+}

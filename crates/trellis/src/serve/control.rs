@@ -1,0 +1,221 @@
+//! Drains, stops or rebuilds a running node, in response to a signal, a fatal error or a request to the admin port.
+
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+use trellis_http::AdminActions;
+use trellis_node::{Node, membership::FatalError};
+use trellis_push::Push;
+use trellis_service::wait_for_sessions;
+use trellis_store::{Quarantine, is_only_voter, rebuild, rebuild_at_next_start};
+
+use super::{
+    open::{NO_PEERS_ERROR, has_configured_peers},
+    removed,
+    signals::{SignalAction, Signals},
+    storage,
+    systemd::SystemdNotifier,
+};
+use crate::{
+    config::settings::Settings,
+    exit::{Exit, Failure},
+};
+
+/// Handles signals until the node has shut down, fails, or must exit for a rebuild.
+pub(super) async fn run_until_stopped(
+    node: &Node,
+    control: &Arc<NodeControl>,
+    signals: &mut Signals,
+    systemd: &SystemdNotifier,
+) -> Result<(), Failure> {
+    let (drained, mut is_drained) = watch::channel(false);
+    let mut draining = false;
+    loop {
+        tokio::select! {
+            action = signals.next() => match action {
+                SignalAction::RefusePuts => {
+                    tracing::info!("refusing puts from this node's clients from now on");
+                    node.drain_puts(true);
+                }
+                SignalAction::Stop if draining => {
+                    tracing::info!("received a second signal; stopping immediately");
+                    // Otherwise the closing sockets would release the reservations of workers that are still running.
+                    node.data_plane().block_clients(Some("this node is shutting down"));
+                    return Ok(());
+                }
+                SignalAction::Stop => {
+                    tracing::info!("shutting down gracefully; a second signal stops the node immediately");
+                    draining = true;
+                    systemd.extend_stop_timeout(control.drain_timeout + AFTER_DRAIN_MAX);
+                    let (control, drained) = (Arc::clone(control), drained.clone());
+                    tokio::spawn(async move {
+                        control.shut_down().await;
+                        drained.send_replace(true);
+                    });
+                }
+            },
+            fatal = node.cluster().stopped() => {
+                return match fatal.is_removal() && control.settings.rejoin {
+                    true => removed::rejoin(node, &control.settings, &fatal, signals).await,
+                    false => Err(fatal_failure(&fatal)),
+                };
+            }
+            () = control.rebuild_requested.notified() => {
+                // Let the admin port send its response before the process exits.
+                tokio::time::sleep(REBUILD_EXIT_DELAY).await;
+                node.cluster().stop().await;
+                let reason = "rebuilding: restart this node to rejoin as a new member";
+                return Err(Failure::new(Exit::Temporary, reason));
+            }
+            _ = is_drained.wait_for(|drained| *drained) => {
+                node.cluster().stop().await;
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The time between scheduling a rebuild and stopping the node, in which the admin port can respond.
+const REBUILD_EXIT_DELAY: Duration = Duration::from_millis(300);
+
+/// How long a drain waits for the WebSocket sessions of workers to close.
+const WEBSOCKET_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a node may take to exit after `drain_timeout_s`. The stop timeouts in the shipped deployment files allow
+/// for this.
+const AFTER_DRAIN_MAX: Duration = Duration::from_secs(15);
+
+/// Drains or rebuilds the node, in response to a signal or a request to the admin port.
+#[derive(Clone)]
+pub(super) struct NodeControl {
+    pub(super) node_slot: Arc<OnceLock<Node>>,
+    pub(super) push: Arc<OnceLock<Push>>,
+    pub(super) drain_timeout: Duration,
+    pub(super) settings: Arc<Settings>,
+    /// The reason for the quarantine, while it prevents opening the data directory.
+    pub(super) quarantine: watch::Receiver<Option<String>>,
+    /// Notified when a rebuild has been scheduled for the next start, so that the process exits.
+    pub(super) rebuild_requested: Arc<Notify>,
+}
+
+impl NodeControl {
+    /// Lets clients finish their work, then closes the remaining connections.
+    async fn shut_down(&self) {
+        let Some(node) = self.node_slot.get() else {
+            return;
+        };
+        tokio::join!(
+            self.finish_webhooks(),
+            node.cluster().finish_work(self.drain_timeout)
+        );
+        self.close(node).await;
+    }
+
+    /// Finishes the webhook deliveries in flight, then closes all connections without waiting for running jobs.
+    async fn drain_now(&self) {
+        let Some(node) = self.node_slot.get() else {
+            return;
+        };
+        self.finish_webhooks().await;
+        self.close(node).await;
+    }
+
+    async fn finish_webhooks(&self) {
+        if let Some(push) = self.push.get() {
+            push.shutdown(self.drain_timeout / 2).await;
+        }
+    }
+
+    async fn close(&self, node: &Node) {
+        if timeout(self.drain_timeout, node.cluster().drain())
+            .await
+            .is_err()
+        {
+            tracing::warn!(limit = ?self.drain_timeout, "the drain timed out");
+        }
+        wait_for_sessions(WEBSOCKET_CLOSE_TIMEOUT).await;
+    }
+
+    /// Rebuilds a quarantined node, and returns a message for the operator.
+    ///
+    /// If storage is not open, the data is moved at once. Otherwise the rebuild is scheduled for the next start, and
+    /// the process exits.
+    async fn start_rebuild(&self) -> Result<String, String> {
+        if !has_configured_peers(&self.settings) {
+            return Err(NO_PEERS_ERROR.to_owned());
+        }
+        let dir = self.settings.data_dir.clone();
+        if is_only_voter(&dir) {
+            return Err(format!(
+                "this node is the only voter of its cluster and has the only copy of its jobs; to continue without \
+                 them, stop it and run `trellis rebuild --force --data-dir {}`",
+                dir.display()
+            ));
+        }
+        if Quarantine::is_ahead(&dir) {
+            return Err(format!(
+                "this node has the only copy of jobs that the cluster has lost (docs/errors/quarantined.md); to \
+                 continue without them, run `trellis rebuild --force --data-dir {}`",
+                dir.display()
+            ));
+        }
+        if self.quarantine.borrow().is_some() {
+            let moved = tokio::task::spawn_blocking(move || rebuild(&dir)).await;
+            let evidence = moved
+                .map_err(|error| error.to_string())?
+                .map_err(|error| storage::open_failure(error).message)?;
+            return Ok(format!(
+                "moved the data to {}; this node is rejoining as a new member",
+                evidence.display()
+            ));
+        }
+        let node_status = self.node_slot.get().map(|node| node.cluster().status());
+        let Some(reason) = node_status.and_then(|status| status.quarantined) else {
+            return Err(format!(
+                "this node is not quarantined; to rebuild it anyway, stop it and run `trellis rebuild --data-dir {}`",
+                dir.display()
+            ));
+        };
+        let scheduled =
+            tokio::task::spawn_blocking(move || rebuild_at_next_start(&dir, &reason)).await;
+        let evidence = scheduled
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())?;
+        self.rebuild_requested.notify_one();
+        Ok(format!(
+            "this process is exiting; when its supervisor restarts it, it moves its data to {} and joins as a new \
+             member",
+            evidence.display()
+        ))
+    }
+}
+
+impl AdminActions for NodeControl {
+    fn drain(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let control = self.clone();
+        Box::pin(async move { control.drain_now().await })
+    }
+
+    fn rebuild(&self) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send>> {
+        let control = self.clone();
+        Box::pin(async move { control.start_rebuild().await })
+    }
+}
+
+/// Converts an error that stopped a running node to a message and an exit code.
+fn fatal_failure(error: &FatalError) -> Failure {
+    let exit = match error {
+        FatalError::Hello(_) | FatalError::FeatureLevel(_) => Exit::Incompatible,
+        FatalError::Unbound => Exit::Temporary,
+        FatalError::Failed(_) => Exit::Defect,
+    };
+    Failure::new(exit, error.to_string())
+}

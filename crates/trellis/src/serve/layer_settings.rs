@@ -1,0 +1,90 @@
+//! Derives the settings of the lower layers from the node's validated settings.
+
+use trellis_beanstalk::{FrontendSettings, KeepAlive};
+use trellis_consensus::ConsensusSettings;
+use trellis_node::{
+    NodeSettings, ReadConsistency,
+    membership::{MemberSettings, Seed},
+    upkeep::DiskThreshold,
+};
+use trellis_types::limits;
+
+use crate::{config::settings::Settings, memory};
+
+pub(super) fn frontend_settings(settings: &Settings) -> FrontendSettings {
+    let (idle, interval, probes) = settings.keepalive;
+    // A buffer scales with memory, but holds at least four bodies of the maximum size unless that exceeds `max`.
+    let buffer = |divisor, max: usize| {
+        let bodies = (settings.body_bytes_max as usize).saturating_mul(4);
+        memory::share(settings.memory_bytes_max, divisor, max).max(bodies.min(max))
+    };
+    FrontendSettings {
+        allow: settings.security.listen_allow.clone(),
+        proxies: settings.security.proxy_protocol_from.clone(),
+        body_bytes_max: settings.body_bytes_max,
+        keep_alive: KeepAlive {
+            idle,
+            interval,
+            probes,
+            user_timeout: settings.user_timeout,
+        },
+        unsent_reply_bytes_max: buffer(32, limits::UNSENT_REPLY_BYTES_MAX),
+        input_bytes_max: buffer(32, limits::PARTIAL_BODY_BYTES_MAX),
+        pipelined_commands_max: memory::share(settings.memory_bytes_max, 32 * 1024, usize::MAX),
+        watches_max: memory::share(settings.memory_bytes_max, 8 * 1024, usize::MAX),
+        large_bodies_bytes_max: buffer(64, limits::LARGE_BODIES_BYTES_MAX),
+        ..FrontendSettings::new(settings.listen.clone())
+    }
+}
+
+pub(super) fn node_settings(settings: &Settings) -> NodeSettings {
+    NodeSettings {
+        node_lease: settings.node_lease,
+        keep_reservations: settings.keep_reservations,
+        commit_timeout: settings.commit_timeout,
+        reads: if settings.reads_local {
+            ReadConsistency::Local
+        } else {
+            ReadConsistency::Linearizable
+        },
+        body_bytes_max: settings.body_bytes_max,
+        connections_max: settings.connections_max,
+        pending_bytes_max: memory::share(
+            settings.memory_bytes_max,
+            64,
+            trellis_types::limits::NODE_PENDING_BYTES_MAX,
+        ),
+        max_downtime: settings.downtime_max,
+        election_timeout_max: settings.election.1,
+        ..NodeSettings::default()
+    }
+}
+
+pub(super) fn consensus_settings(settings: &Settings) -> ConsensusSettings {
+    let (election_min, election_max) = settings.election;
+    ConsensusSettings {
+        heartbeat: settings.heartbeat,
+        election_min,
+        election_max,
+        ..ConsensusSettings::default()
+    }
+}
+
+pub(super) fn member_settings(settings: &Settings) -> MemberSettings {
+    let seeds = settings.initial_members.iter();
+    let (bytes, percent) = settings.disk_low;
+    MemberSettings {
+        name: settings.name.clone(),
+        listen: settings.peer_listen,
+        address: settings.peer_address.clone(),
+        initial_members: seeds
+            .map(|(name, address)| Seed {
+                name: name.clone(),
+                address: address.clone(),
+            })
+            .collect(),
+        join: settings.join.clone(),
+        disk_threshold: DiskThreshold { bytes, percent },
+        jobs_max: memory::jobs_max(settings.memory_bytes_max),
+    }
+}

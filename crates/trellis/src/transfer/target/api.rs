@@ -1,0 +1,77 @@
+//! Finds the HTTP API of the cluster that an import writes to.
+
+use std::{env, time::Duration};
+
+use trellis_api::Code;
+use trellis_cli::client::Client;
+
+use super::server::Target;
+use crate::args::ImportArgs;
+
+/// The API port is this far above the beanstalkd port, both by default and in `trellis local`.
+const PORT_OFFSET: u16 = 3;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns a client for the target's HTTP API, or a message that explains why there is none.
+///
+/// It uses `--api` if given, and otherwise tries `TRELLIS_API` and the target's default API port. A marker tube
+/// verifies that the API belongs to the same cluster.
+pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, String> {
+    let to = &target.client.address.clone();
+    if target.client.stat("trellis-members").is_err() {
+        return Err(format!("{to} is a beanstalkd, which has no managed queues"));
+    }
+    let marker = target
+        .use_marker_tube()
+        .map_err(|connection_error| connection_error.to_string())?;
+    let connect = |address: &str, is_trusted: bool| {
+        let api =
+            Client::new(address.trim(), &args.credentials).map_err(|failure| failure.message)?;
+        match api.queue(marker.as_str()) {
+            Ok(None) => Err(format!(
+                "the API at {address} does not belong to the cluster at {to} (--to)"
+            )),
+            // A token that is limited to some queues cannot read the marker. An address from `TRELLIS_API` is then
+            // rejected, because it may name another cluster, such as production during a drill.
+            Err(error) if !error.has_code(Code::NotAllowed) || !is_trusted => {
+                Err(error.failure.message)
+            }
+            _ => Ok(api),
+        }
+    };
+    if let Some(address) = &args.api {
+        return connect(address, true);
+    }
+    let from_env = env::var("TRELLIS_API").unwrap_or_default();
+    let from_env = from_env
+        .split(',')
+        .filter(|entry| !entry.is_empty())
+        .map(|address| (address.to_owned(), false));
+    let mut reason = format!("no usable HTTP API was found for {to}; specify it with --api");
+    for (address, is_trusted) in from_env.chain(
+        [to].into_iter()
+            .filter_map(|to| Some((probe_default_api(to)?, true))),
+    ) {
+        match connect(&address, is_trusted) {
+            Ok(api) => return Ok(api),
+            Err(error) => reason += &format!("; {error}"),
+        }
+    }
+    Err(reason)
+}
+
+/// Returns the default API address of the node at `to`, if an API responds there. The token is not sent, because the
+/// port is only a guess.
+fn probe_default_api(to: &str) -> Option<String> {
+    let (host, port) = to.rsplit_once(':')?;
+    let address = format!(
+        "{host}:{}",
+        port.parse::<u16>().ok()?.checked_add(PORT_OFFSET)?
+    );
+    let is_api = match Client::anonymous(&address, PROBE_TIMEOUT).queue("default") {
+        Ok(_) => true,
+        // Any HTTP server may respond with an empty 404, so only a Trellis error code counts.
+        Err(error) => error.code().is_some_and(|code| code != Code::RouteNotFound),
+    };
+    is_api.then_some(address)
+}

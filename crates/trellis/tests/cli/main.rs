@@ -1,0 +1,8 @@
+//! Tests that run the `trellis` binary as an operator or a service manager would.
+
+mod drain;
+mod exits;
+mod options;
+mod process;
+mod shell;
+mod three_machines;
