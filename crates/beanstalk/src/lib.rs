@@ -1,4 +1,4 @@
-//! Layer 7: the beanstalkd frontend. It listens on TCP and Unix sockets, decodes requests for a node's sessions, and
+//! Layer 8: the beanstalkd frontend. It listens on TCP and Unix sockets, decodes requests for a node's sessions, and
 //! encodes their replies.
 //!
 //! The frontend only translates: it has no access to cluster time, the log or the state machine. A client that sends

@@ -70,9 +70,8 @@ impl SessionHandle for Session {
     }
 
     async fn wait_for_capacity(&self, bytes: usize) {
-        // The permit is dropped at once, so that a client that announces a large body and sends nothing blocks nobody.
         // The bytes that do arrive are charged to the frontend's input budget.
-        drop(Session::admit_body(self, bytes).await);
+        Session::wait_for_capacity(self, bytes).await;
     }
 
     fn on_hang_up(&self) {

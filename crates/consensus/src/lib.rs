@@ -32,6 +32,7 @@ mod status;
 mod storage;
 #[cfg(feature = "testing")]
 pub mod testing;
+pub mod time;
 mod transport;
 
 pub use blocking::{blocking, run_blocking_inline};

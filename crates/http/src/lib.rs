@@ -1,4 +1,4 @@
-//! Layer 8: the HTTP frontends.
+//! Layer 9: the HTTP frontends.
 //!
 //! - `api` serves managed queues, SQS and the dashboard.
 //! - `adf` serves the protocol of Adf.QueueServer, another queue server.

@@ -13,7 +13,7 @@ use std::{
 
 use tokio::sync::watch;
 use trellis_http::{AdminActions, AdminPort, AdminState, BackupChunks, Backups};
-use trellis_node::membership::AdminError;
+use trellis_node::cluster::AdminError;
 use trellis_service::{AccessControl, AccessFile, GeneratedToken, TokenPolicy};
 use trellis_testkit::{wait_until, wait_until_within};
 use trellis_types::{AllowList, Network};
@@ -52,7 +52,7 @@ fn start_admin_port(access: AccessControl) -> (tokio::runtime::Runtime, SocketAd
     let address = port.address().expect("bound");
     let state = AdminState {
         name: "trellis-0".to_owned(),
-        cluster: Arc::default(),
+        node: Arc::default(),
         quarantine: watch::channel(None).1,
         actions: Arc::new(Stub),
         backups: Arc::new(Stub),

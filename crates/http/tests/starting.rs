@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use trellis_http::{
     AdminActions, AdminPort, AdminState, ApiPort, ApiSettings, BackupChunks, Backups,
 };
-use trellis_node::membership::AdminError;
+use trellis_node::cluster::AdminError;
 use trellis_service::{AccessControl, TokenPolicy};
 use trellis_types::AllowList;
 
@@ -78,7 +78,7 @@ fn start_without_node(quarantined: Option<&str>) -> (tokio::runtime::Runtime, So
     let address = port.address().expect("bound");
     port.start(AdminState {
         name: "trellis-0".to_owned(),
-        cluster: Arc::default(),
+        node: Arc::default(),
         quarantine: watch::channel(quarantined.map(str::to_owned)).1,
         actions: Arc::new(Stub),
         backups: Arc::new(Stub),

@@ -1,9 +1,6 @@
 //! The node-wide limit on the memory of commands that are submitted and not yet applied (design 11).
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
-};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 use trellis_types::limits;
@@ -14,13 +11,6 @@ pub(crate) struct Budget {
     max: usize,
     used: AtomicUsize,
     released: Notify,
-}
-
-/// A charge against the node's budget of pending bytes. Dropping the permit releases the charge.
-#[derive(Debug)]
-pub struct BudgetPermit {
-    budget: Arc<Budget>,
-    bytes: usize,
 }
 
 impl Default for Budget {
@@ -58,43 +48,25 @@ impl Budget {
 
     /// Waits until usage is below the limit.
     pub(crate) async fn wait_for_capacity(&self) {
+        self.wait_until(|used| used < self.max).await;
+    }
+
+    /// Waits until `bytes` fit within the limit, without charging them. Any size fits into an unused budget.
+    pub(crate) async fn wait_until_fits(&self, bytes: usize) {
+        self.wait_until(|used| used == 0 || used.saturating_add(bytes) <= self.max)
+            .await;
+    }
+
+    async fn wait_until(&self, is_enough: impl Fn(usize) -> bool) {
         loop {
             let released = self.released.notified();
             tokio::pin!(released);
             released.as_mut().enable();
-            if self.has_capacity() {
+            if is_enough(self.used.load(Ordering::Relaxed)) {
                 return;
             }
             released.await;
         }
-    }
-
-    /// Waits until `bytes` fit within the limit, and charges them. An unused budget admits any size.
-    pub(crate) async fn admit(self: Arc<Self>, bytes: usize) -> BudgetPermit {
-        loop {
-            let released = self.released.notified();
-            tokio::pin!(released);
-            released.as_mut().enable();
-            let charged = self
-                .used
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
-                    (used == 0 || used.saturating_add(bytes) <= self.max)
-                        .then(|| used.saturating_add(bytes))
-                });
-            if charged.is_ok() {
-                return BudgetPermit {
-                    budget: self.clone(),
-                    bytes,
-                };
-            }
-            released.await;
-        }
-    }
-}
-
-impl Drop for BudgetPermit {
-    fn drop(&mut self) {
-        self.budget.release(self.bytes);
     }
 }
 
@@ -106,17 +78,18 @@ mod tests {
 
     #[tokio::test]
     async fn an_oversized_body_is_admitted_once_the_budget_is_unused() {
-        let budget = Arc::new(Budget::default());
-        let small = budget.clone().admit(1).await;
-        let mut huge = Box::pin(budget.clone().admit(budget.max() * 2));
+        let budget = Budget::default();
+        budget.charge(1);
+        let mut huge = Box::pin(budget.wait_until_fits(budget.max() * 2));
         let attempt = tokio::time::timeout(Duration::from_millis(20), &mut huge).await;
         assert!(attempt.is_err(), "the small body still uses the budget");
-        drop(small);
-        let huge = tokio::time::timeout(Duration::from_secs(5), huge)
+        budget.release(1);
+        tokio::time::timeout(Duration::from_secs(5), huge)
             .await
             .expect("admitted alone");
+        budget.charge(budget.max() * 2);
         assert!(!budget.has_capacity());
-        drop(huge);
+        budget.release(budget.max() * 2);
         assert!(budget.has_capacity());
     }
 }

@@ -33,6 +33,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use trellis_consensus::time;
 use trellis_rpc::pb;
 use trellis_types::{NodeId, Timestamp};
 
@@ -107,7 +108,7 @@ impl ClusterClock {
     /// Creates a clock that has no estimate of cluster time yet.
     pub fn new(wall_clock: WallClock) -> Self {
         Self {
-            base: crate::now(),
+            base: time::now(),
             wall_clock,
             samples: Mutex::default(),
             peer_readings: Mutex::default(),
@@ -128,7 +129,7 @@ impl ClusterClock {
 
     /// Returns the estimate of cluster time, or `None` before the first ping.
     pub fn now(&self) -> Option<Timestamp> {
-        self.estimate_at(crate::now())
+        self.estimate_at(time::now())
     }
 
     pub(crate) fn estimate_at(&self, now: Instant) -> Option<Timestamp> {
@@ -139,7 +140,7 @@ impl ClusterClock {
 
     /// Returns the reading to send in responses to hellos and vote requests.
     pub fn reading(&self) -> ClockReading {
-        self.reading_at(crate::now(), self.wall_clock.now_ms())
+        self.reading_at(time::now(), self.wall_clock.now_ms())
     }
 
     fn reading_at(&self, now: Instant, wall_ms: u64) -> ClockReading {
@@ -153,7 +154,7 @@ impl ClusterClock {
     /// Returns the lower median of this node's wall clock and those that its peers have reported, in milliseconds
     /// since 1970. Among three or more clocks, one that is wrong does not affect the result much.
     pub fn median_wall_ms(&self) -> u64 {
-        let now = crate::now();
+        let now = time::now();
         let mut wall_times = vec![self.wall_clock.now_ms()];
         wall_times.extend(
             self.peer_readings
@@ -172,7 +173,7 @@ impl ClusterClock {
 
     /// Records a reading that has just arrived from `node`.
     pub fn record_reading(&self, node: NodeId, reading: ClockReading) {
-        self.record_reading_at(node, reading, crate::now());
+        self.record_reading_at(node, reading, time::now());
     }
 
     /// Records a reading that arrived from `node` at `received_at`, unless one that arrived later is already stored.
@@ -288,7 +289,7 @@ fn cold_start_time(
 }
 
 fn to_ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+    time::millis(duration)
 }
 
 fn to_signed(ms: u64) -> i64 {

@@ -1,5 +1,6 @@
 //! The command and connection counters of `stats` that each node keeps locally.
 
+use trellis_rpc::pb;
 use trellis_wire::beanstalk::StatsCounter;
 
 /// The counters of one node's process, or the sum of several. They are not replicated: `stats` collects them from all
@@ -25,6 +26,21 @@ impl Counters {
         }
     }
 
+    pub(crate) fn to_census_reply(self, (using, watching): (u64, u64)) -> pb::CensusReply {
+        pb::CensusReply {
+            commands: self.commands.to_vec(),
+            connections: self.connections,
+            producers: self.producers,
+            workers: self.workers,
+            connections_total: self.connections_total,
+            using,
+            watching,
+            waiting: 0,
+            multi_group_waiters: 0,
+            totals: Vec::new(),
+        }
+    }
+
     /// Adds the counters of another node or group.
     pub fn add(&mut self, other: &Self) {
         for (total, count) in self.commands.iter_mut().zip(other.commands) {
@@ -36,5 +52,21 @@ impl Counters {
         self.connections_total = self
             .connections_total
             .saturating_add(other.connections_total);
+    }
+}
+
+impl From<&pb::CensusReply> for Counters {
+    fn from(reply: &pb::CensusReply) -> Self {
+        let mut commands = [0; StatsCounter::ALL.len()];
+        for (total, count) in commands.iter_mut().zip(&reply.commands) {
+            *total = *count;
+        }
+        Self {
+            commands,
+            connections: reply.connections,
+            producers: reply.producers,
+            workers: reply.workers,
+            connections_total: reply.connections_total,
+        }
     }
 }

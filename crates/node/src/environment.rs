@@ -6,7 +6,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use trellis_consensus::Transport;
+use trellis_consensus::{Transport, time};
 use trellis_rpc::{Network, TcpNetwork};
 
 /// A node's access to the outside world, apart from its disk. The default uses the operating system.
@@ -52,9 +52,7 @@ impl Default for WallClock {
     fn default() -> Self {
         Self::new(|| {
             let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-            since_epoch.map_or(0, |since_epoch| {
-                u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
-            })
+            since_epoch.map_or(0, time::millis)
         })
     }
 }

@@ -8,11 +8,12 @@ use trellis_queue::{
     Machine,
     managed::{ExitReason, HistoryRecord},
 };
-pub use trellis_rpc::codec::history::{IndexTerm, RecordId};
 use trellis_rpc::codec::history::{decode, key};
 use trellis_types::JobId;
 
 use crate::DataPlane;
+
+pub use trellis_rpc::codec::history::{IndexTerm, RecordId};
 
 /// The end of a scan. Records sort by descending message ID and IDs start at 1, so this comes after all of them.
 const END: RecordId = RecordId::first_of(JobId(0));

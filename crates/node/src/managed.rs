@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use trellis_cluster::AdminError;
 use trellis_consensus::{PinnedBody, blocking};
 use trellis_queue::{
     Command,
@@ -13,7 +14,7 @@ use trellis_queue::{
 };
 use trellis_types::{Seconds, TubeName};
 
-use crate::{DataPlane, DeliveredMessage, SessionReply, SubmitError, Worker, membership};
+use crate::{DataPlane, DeliveredMessage, SessionReply, SubmitError, Worker};
 
 /// The reason why a managed command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,7 +27,7 @@ pub enum CommandError {
     Submit(#[from] SubmitError),
     /// The cluster cannot reach the feature level that the command requires.
     #[error("{}", .0.reason)]
-    FeatureLevel(membership::AdminError),
+    FeatureLevel(AdminError),
     /// This node is in drain mode (SIGUSR1) and accepts no new messages.
     #[error("this node is draining")]
     Draining,
@@ -41,8 +42,8 @@ impl From<QueueError> for CommandError {
     }
 }
 
-impl From<membership::AdminError> for CommandError {
-    fn from(error: membership::AdminError) -> Self {
+impl From<AdminError> for CommandError {
+    fn from(error: AdminError) -> Self {
         Self::FeatureLevel(error)
     }
 }

@@ -3,21 +3,24 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use trellis_cluster::ClusterHandle;
 
-use crate::{ClusterHandle, DataPlane, OpenSessionError, ReplySink, ServingState, Session};
+use crate::{DataPlane, Groups, OpenSessionError, ReplySink, ServingState, Session};
 
 /// A handle to a running node. Cloning it is cheap.
 #[derive(Clone)]
 pub struct Node {
     data_plane: DataPlane,
     cluster: ClusterHandle,
+    groups: Groups,
 }
 
 impl Node {
-    pub(crate) fn new(data_plane: DataPlane, cluster: ClusterHandle) -> Self {
+    pub(crate) fn new(data_plane: DataPlane, cluster: ClusterHandle, groups: Groups) -> Self {
         Self {
             data_plane,
             cluster,
+            groups,
         }
     }
 
@@ -51,5 +54,10 @@ impl Node {
     /// Returns the half of the node that reports its status and changes the membership.
     pub fn cluster(&self) -> &ClusterHandle {
         &self.cluster
+    }
+
+    /// Returns the interface to the other groups of a sharded cluster.
+    pub fn groups(&self) -> &Groups {
+        &self.groups
     }
 }

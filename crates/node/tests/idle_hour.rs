@@ -1,13 +1,14 @@
 //! Tests that timers stay accurate when a restarted node becomes the leader after an hour without log entries. The last
 //! timestamp in the log is then an hour old, so the leader must use the estimates of cluster time.
 
-#[path = "support/cluster.rs"]
-mod cluster;
-
 use std::time::Duration;
 
-use cluster::{Client, Cluster, POLL, RESERVE, delete, eventually, put_with};
 use tokio::time::{Instant, sleep};
+use trellis_harness::{
+    WAIT_TIMEOUT,
+    client::{Client, POLL, RESERVE, delete, put_with},
+    data_planes::{Cluster, eventually},
+};
 use trellis_types::NodeId;
 
 /// The idle time. It is an hour in optimized builds (`make soak`), and less in debug builds, where that would take a
@@ -68,7 +69,7 @@ async fn idle_for_an_hour() -> IdleCluster {
 
 impl IdleCluster {
     async fn transfer_leadership_to(&self, target: u64) {
-        let deadline = Instant::now() + cluster::WAIT_TIMEOUT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut last_result = String::new();
         loop {
             let leader = self.cluster.leader().await;

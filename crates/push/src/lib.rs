@@ -1,4 +1,4 @@
-//! Layer 5: webhooks, which deliver a queue's messages to a URL, and schedules, which send messages to a queue at set
+//! Layer 6: webhooks, which deliver a queue's messages to a URL, and schedules, which send messages to a queue at set
 //! times.
 //!
 //! This crate uses the node as a frontend does, and writes only client commands to the log. It is the only source of

@@ -28,7 +28,7 @@ impl Context<'_> {
     ) -> Vec<(GroupId, Option<T>)> {
         match self.local.node() {
             Ok(node) if !self.caller.is_forwarded() => {
-                query_other_groups(node.cluster(), self.caller, self.raw, timeout).await
+                query_other_groups(node.groups(), self.caller, self.raw, timeout).await
             }
             _ => Vec::new(),
         }

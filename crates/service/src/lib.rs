@@ -1,4 +1,4 @@
-//! Layer 6: the operations on managed queues, independent of any client protocol.
+//! Layer 7: the operations on managed queues, independent of any client protocol.
 //!
 //! A frontend identifies its client with an [`Authenticator`] and passes each request to [`QueueService`]. The service
 //! authorizes the request, chooses the Raft group that is responsible for it, and executes it locally or forwards it to
@@ -48,6 +48,7 @@ pub use overload::Overload;
 pub use peer::serve_forwarded;
 pub use pipeline::QueueService;
 pub use queues::delete::delete_queue_and_messages;
+pub use queues::page::{QueueFilter, QueueOrder, QueuePage, list_page};
 pub use queues::settings::{check_dead_letter_queue, update_queue};
 pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups};
 pub use routing::forward::{Forwarding, RequestKind};

@@ -113,7 +113,7 @@ impl LocalQueues {
 
     /// Returns this node's group and the routing table, or `None` if there is only one group.
     pub(crate) fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
-        self.0.node.get()?.cluster().routing()
+        self.0.node.get()?.groups().routing()
     }
 
     /// Whether there is more than one group.

@@ -1,4 +1,4 @@
-//! Layer 7: the JSON protocol of Amazon SQS, on top of the service layer. It has no sockets: `trellis_http` passes it
+//! Layer 8: the JSON protocol of Amazon SQS, on top of the service layer. It has no sockets: `trellis_http` passes it
 //! the requests of the API port. See docs/sqs.md and docs/adr/0020.
 
 mod action;

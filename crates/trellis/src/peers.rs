@@ -1,7 +1,7 @@
 //! Queries other nodes on behalf of `restore` and `recover`, which run while the local node is stopped.
 
 use trellis_consensus::Member;
-use trellis_node::membership::{SurveyResponse, survey};
+use trellis_node::cluster::{SurveyResponse, survey};
 use trellis_types::NodeId;
 
 use crate::{

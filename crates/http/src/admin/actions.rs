@@ -11,8 +11,8 @@ use axum::{
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use tokio::task::JoinError;
-use trellis_node::ClusterHandle;
-use trellis_node::membership::AdminError;
+use trellis_node::cluster::AdminError;
+use trellis_node::{ClusterHandle, Node};
 
 use super::state::AdminState;
 
@@ -59,7 +59,7 @@ pub(crate) struct RemovalQuery {
 }
 
 pub(crate) async fn status(State(state): State<AdminState>) -> Response {
-    match state.cluster.get() {
+    match state.cluster() {
         Some(cluster) => Json(cluster.status()).into_response(),
         None => match state.quarantine_reason() {
             Some(reason) => {
@@ -78,7 +78,7 @@ pub(crate) async fn status(State(state): State<AdminState>) -> Response {
 }
 
 pub(crate) async fn list_members(State(state): State<AdminState>) -> Response {
-    match state.cluster.get() {
+    match state.cluster() {
         Some(cluster) => Json(json!({ "members": cluster.status().members })).into_response(),
         None => not_started_response(&state),
     }
@@ -196,10 +196,21 @@ pub(crate) async fn run_change<F>(
 where
     F: Future<Output = Result<String, AdminError>> + Send + 'static,
 {
-    let Some(cluster) = state.cluster.get() else {
+    run_node_change(state, |node| operation(node.cluster().clone())).await
+}
+
+/// Like [`run_change`], for an operation that needs the whole node.
+pub(crate) async fn run_node_change<F>(
+    state: &AdminState,
+    operation: impl FnOnce(Node) -> F,
+) -> Response
+where
+    F: Future<Output = Result<String, AdminError>> + Send + 'static,
+{
+    let Some(node) = state.node.get() else {
         return not_started_response(state);
     };
-    let task = state.runtime.spawn(operation(cluster.clone()));
+    let task = state.runtime.spawn(operation(node.clone()));
     match tokio::time::timeout(CHANGE_TIMEOUT, task).await {
         Ok(Ok(Ok(summary))) => Json(json!({ "done": summary })).into_response(),
         Ok(Ok(Err(refusal))) => {

@@ -8,7 +8,7 @@ use axum::{
 use serde::Deserialize;
 
 use super::{
-    actions::{JsonBody, not_started_response, run_change},
+    actions::{JsonBody, not_started_response, run_node_change},
     state::AdminState,
 };
 
@@ -31,8 +31,8 @@ pub(crate) struct Placement {
 }
 
 pub(crate) async fn list(State(state): State<AdminState>) -> Response {
-    match state.cluster.get() {
-        Some(cluster) => Json(cluster.groups()).into_response(),
+    match state.node.get() {
+        Some(node) => Json(node.groups().overview()).into_response(),
         None => not_started_response(&state),
     }
 }
@@ -41,8 +41,8 @@ pub(crate) async fn add(
     State(state): State<AdminState>,
     JsonBody(body): JsonBody<NewGroup>,
 ) -> Response {
-    run_change(&state, |cluster| async move {
-        cluster.add_group(&body.address).await
+    run_node_change(&state, |node| async move {
+        node.groups().add_group(&body.address).await
     })
     .await
 }
@@ -52,15 +52,15 @@ pub(crate) async fn replace(
     Path(group): Path<u16>,
     JsonBody(body): JsonBody<NewGroup>,
 ) -> Response {
-    run_change(&state, |cluster| async move {
-        cluster.replace_group(group, &body.address).await
+    run_node_change(&state, |node| async move {
+        node.groups().replace_group(group, &body.address).await
     })
     .await
 }
 
 pub(crate) async fn remove(State(state): State<AdminState>, Path(group): Path<u16>) -> Response {
-    run_change(&state, |cluster| async move {
-        cluster.remove_group(group).await
+    run_node_change(&state, |node| async move {
+        node.groups().remove_group(group).await
     })
     .await
 }
@@ -69,8 +69,8 @@ pub(crate) async fn place_tubes(
     State(state): State<AdminState>,
     JsonBody(body): JsonBody<Placement>,
 ) -> Response {
-    run_change(&state, |cluster| async move {
-        cluster.place_tubes(&body.pattern, &body.groups).await
+    run_node_change(&state, |node| async move {
+        node.groups().place_tubes(&body.pattern, &body.groups).await
     })
     .await
 }

@@ -8,7 +8,7 @@ use axum::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use trellis_node::upkeep::{CHECKS, Check, Health};
+use trellis_node::cluster::{CHECKS, Check, Health};
 
 use super::state::AdminState;
 
@@ -21,7 +21,7 @@ pub(crate) struct ProbeQuery {
 
 /// Fails if the process should be restarted. It never depends on the leader, peers or disk space.
 pub(crate) async fn livez(State(state): State<AdminState>) -> Response {
-    match state.cluster.get().map(|cluster| cluster.health()) {
+    match state.cluster().map(|cluster| cluster.health()) {
         Some(health) => {
             let runtime: Vec<&Check> = health
                 .checks
@@ -38,11 +38,11 @@ pub(crate) async fn livez(State(state): State<AdminState>) -> Response {
 /// Whether storage is open and the log replayed.
 pub(crate) async fn startupz(State(state): State<AdminState>) -> Response {
     // A quarantined node needs an operator; restarting it would not help.
-    let started = match state.cluster.get() {
+    let started = match state.cluster() {
         Some(cluster) => cluster.health().started,
         None => state.quarantine_reason().is_some(),
     };
-    let stage_name = match state.cluster.get() {
+    let stage_name = match state.cluster() {
         Some(_) if started => "started",
         _ => stage(&state),
     };
@@ -54,7 +54,7 @@ pub(crate) async fn readyz(
     State(state): State<AdminState>,
     Query(query): Query<ProbeQuery>,
 ) -> Response {
-    let Some(health) = state.cluster.get().map(|cluster| cluster.health()) else {
+    let Some(health) = state.cluster().map(|cluster| cluster.health()) else {
         let checks: Vec<Check> = state
             .quarantine_reason()
             .map(|reason| Check {
@@ -90,7 +90,7 @@ fn with_unknown_checks(mut body: Value, exclude: &str) -> Value {
 /// For load balancers: 200 if ready, 404 if draining, otherwise 503. With `http-check disable-on-404`, HAProxy keeps
 /// existing connections but sends no new ones.
 pub(crate) async fn lb(State(state): State<AdminState>) -> Response {
-    let health = state.cluster.get().map(|cluster| cluster.health());
+    let health = state.cluster().map(|cluster| cluster.health());
     let (status, text) = match health {
         Some(health) if health.draining => (StatusCode::NOT_FOUND, "draining"),
         Some(health) if health.ready => (StatusCode::OK, "ready"),

@@ -9,11 +9,9 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use trellis_api::RawRequest;
-use trellis_node::{
-    ClusterHandle,
-    upkeep::{QueueFilter, QueueOrder, QueuePage},
-};
+use trellis_node::Node;
 use trellis_service::{Caller, GROUP_TIMEOUT, query_other_groups};
+use trellis_service::{QueueFilter, QueueOrder, QueuePage, list_page};
 use trellis_types::GroupId;
 
 use super::state::AdminState;
@@ -58,7 +56,7 @@ pub(crate) async fn queues(
             return (StatusCode::BAD_REQUEST, Json(json!({ "error": error }))).into_response();
         }
     };
-    let Some(cluster) = state.cluster.get().cloned() else {
+    let Some(node) = state.node.get().cloned() else {
         let error = "the node is starting or quarantined";
         return (
             StatusCode::SERVICE_UNAVAILABLE,
@@ -70,7 +68,7 @@ pub(crate) async fn queues(
     let forwarded = peer_request(&query.unwrap_or_default(), limit);
     let listing = state
         .runtime
-        .spawn(list(cluster, params, order, limit, forwarded));
+        .spawn(list(node, params, order, limit, forwarded));
     match listing.await {
         Ok(Some(page)) => Json(page).into_response(),
         Ok(None) | Err(_) => {
@@ -91,14 +89,14 @@ fn peer_request(query: &str, limit: usize) -> RawRequest {
 }
 
 async fn list(
-    cluster: ClusterHandle,
+    node: Node,
     params: ListQuery,
     order: QueueOrder,
     limit: usize,
     others: RawRequest,
 ) -> Option<Page> {
     let local_page = tokio::task::spawn_blocking({
-        let cluster = cluster.clone();
+        let node = node.clone();
         move || {
             let filter = QueueFilter {
                 prefix: &params.prefix,
@@ -106,11 +104,11 @@ async fn list(
                 visible: None,
                 retain: None,
             };
-            cluster.queues(filter, order, limit)
+            list_page(&node, filter, order, limit)
         }
     });
     let caller = Caller::node();
-    let others = query_other_groups(&cluster, &caller, &others, GROUP_TIMEOUT);
+    let others = query_other_groups(node.groups(), &caller, &others, GROUP_TIMEOUT);
     let (local_page, others) = tokio::join!(local_page, others);
     let mut page = local_page.ok()?;
     let mut silent_groups = Vec::new();

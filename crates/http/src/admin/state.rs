@@ -9,7 +9,7 @@ use std::{
 
 use prometheus_client::registry::Registry;
 use tokio::sync::{mpsc, watch};
-use trellis_node::{ClusterHandle, membership::AdminError};
+use trellis_node::{ClusterHandle, Node, cluster::AdminError};
 
 use super::metrics::Metrics;
 
@@ -18,8 +18,8 @@ use super::metrics::Metrics;
 pub struct AdminState {
     /// The configured node name.
     pub name: String,
-    /// The handle to the cluster, which is set once the node has started.
-    pub cluster: Arc<OnceLock<ClusterHandle>>,
+    /// The node, which is set once it has started.
+    pub node: Arc<OnceLock<Node>>,
     /// Why the node is quarantined and what to do about it, if it is.
     pub quarantine: watch::Receiver<Option<String>>,
     /// Operations that the binary implements.
@@ -44,6 +44,10 @@ pub trait AdminActions: Send + Sync + 'static {
 }
 
 impl AdminState {
+    pub(crate) fn cluster(&self) -> Option<&ClusterHandle> {
+        self.node.get().map(Node::cluster)
+    }
+
     pub(crate) fn quarantine_reason(&self) -> Option<String> {
         self.quarantine.borrow().clone()
     }
@@ -52,7 +56,7 @@ impl AdminState {
 impl fmt::Debug for AdminState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AdminState")
-            .field("node", &self.cluster.get().is_some())
+            .field("node", &self.node.get().is_some())
             .finish_non_exhaustive()
     }
 }

@@ -1,18 +1,15 @@
 //! Implements [`DataPlaneControl`], the interface through which membership and maintenance use the data plane.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
-use futures::{future::BoxFuture, stream::BoxStream};
-use tonic::{Status, Streaming};
-use trellis_queue::{LeaderCommand, RoutingTable};
+use futures::future::BoxFuture;
+use trellis_cluster::DataPlaneControl;
+use trellis_queue::LeaderCommand;
 use trellis_rpc::pb;
-use trellis_types::{GroupId, IncarnationId, NodeId, Timestamp};
+use trellis_types::{IncarnationId, NodeId};
 
-use super::{DataPlane, ServingState};
-use crate::{groups, membership::DataPlaneControl};
+use super::DataPlane;
+use crate::ServingState;
 
 /// How long a graceful shutdown waits for the sessions to finish their commands and close.
 const CLOSE_SESSIONS_TIMEOUT: Duration = Duration::from_secs(4);
@@ -60,45 +57,6 @@ impl DataPlaneControl for DataPlane {
         self.block_clients(reason);
     }
 
-    fn forward(
-        &self,
-        from: NodeId,
-        upstream: Streaming<pb::ForwardUpstream>,
-    ) -> Result<BoxStream<'static, Result<pb::ForwardDownstream, Status>>, Status> {
-        Ok(self.forward(Some(from), upstream))
-    }
-
-    fn serve_sessions(
-        &self,
-        upstream: Streaming<pb::LinkRequestBatch>,
-    ) -> Result<BoxStream<'static, Result<pb::LinkEventBatch, Status>>, Status> {
-        groups::serve(self, upstream)
-    }
-
-    fn cluster_time(&self) -> Option<Timestamp> {
-        self.cluster_time()
-    }
-
-    fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
-        self.0.sharding.table()
-    }
-
-    fn read_index(&self) -> BoxFuture<'_, Result<pb::ReadIndexReply, Status>> {
-        Box::pin(self.read_index())
-    }
-
-    fn local_counters(
-        &self,
-        request: pb::CensusRequest,
-    ) -> BoxFuture<'_, Result<pb::CensusReply, Status>> {
-        let reply = self.census(&request);
-        Box::pin(async move { reply })
-    }
-
-    fn has_session(&self, session: pb::SessionId) -> pb::HasSessionReply {
-        self.has_session(session)
-    }
-
     fn propose(&self, commands: Vec<LeaderCommand>) -> BoxFuture<'_, Result<u64, String>> {
         Box::pin(async move {
             self.propose(commands)
@@ -121,17 +79,6 @@ impl DataPlaneControl for DataPlane {
 
     fn ready_contact_age_max(&self) -> Duration {
         self.0.settings.ready_within()
-    }
-
-    fn probe_reply(&self) -> pb::ProbeReply {
-        let incarnation = self.incarnation().unwrap_or_default();
-        let incidents = self.0.incidents();
-        pb::ProbeReply {
-            node: incarnation.node.0,
-            epoch: incarnation.epoch.0,
-            incidents: incidents.total,
-            queue_incidents: incidents.queues,
-        }
     }
 
     fn close_frontends(&self) -> BoxFuture<'_, ()> {

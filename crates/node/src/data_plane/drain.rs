@@ -3,17 +3,14 @@
 use std::time::Duration;
 
 use tokio::{sync::watch, time::sleep};
-use trellis_types::{ConnectionId, SessionId};
+use trellis_cluster::timeouts::LOAD_BALANCER_DELAY;
+use trellis_consensus::time;
 
-use super::{DataPlane, NodeContext};
+use super::DataPlane;
 use crate::{
+    context::NodeContext,
     drain_policy::{CHECK_INTERVAL, ClientDrain, QUIET_PERIOD},
-    session::Phase,
 };
-
-/// How long load balancers may take to notice that this node is not ready. A draining node that has peers accepts new
-/// clients for at most this long.
-pub(crate) const LOAD_BALANCER_DELAY: Duration = Duration::from_secs(5);
 
 /// If no client has arrived for this long, load balancers are assumed to have noticed the drain.
 const ARRIVAL_GAP: Duration = Duration::from_secs(1);
@@ -40,18 +37,18 @@ impl DataPlane {
     /// Stops handing out jobs, and disconnects clients as they finish the ones that they have. Returns when none is
     /// left to wait for, or after `timeout`.
     pub async fn drain_clients(&self, timeout: Duration) {
-        let (context, start) = (&self.0, crate::now());
+        let (context, start) = (&self.0, time::now());
         let drain = context.with_sessions(|sessions| sessions.begin_drain(start));
         context.drain.send_replace(Some(drain));
-        while crate::since(start) < timeout {
+        while time::since(start) < timeout {
             let is_done = !context.advance_drain(drain) && !context.expects_clients(drain);
             // Refuse new clients once load balancers have had time to react. A single node accepts them until the drain
             // is done, because they have no other node to go to.
             if is_done
-                || (crate::since(drain.started_at) >= LOAD_BALANCER_DELAY
+                || (time::since(drain.started_at) >= LOAD_BALANCER_DELAY
                     && !context.is_single_node())
             {
-                context.with_sessions(|sessions| sessions.begin_refusing_clients(crate::now()));
+                context.with_sessions(|sessions| sessions.begin_refusing_clients(time::now()));
             }
             // A client may have connected before new ones were refused.
             if is_done
@@ -68,7 +65,7 @@ impl DataPlane {
 impl NodeContext {
     /// Takes the next step of the drain for every session. Returns whether the drain must keep waiting.
     fn advance_drain(&self, drain: ClientDrain) -> bool {
-        let now = crate::now();
+        let now = time::now();
         let ids = self.with_sessions(|sessions| sessions.session_ids());
         let mut without_jobs = ids.clone();
         self.retain_without_jobs(&mut without_jobs);
@@ -81,7 +78,7 @@ impl NodeContext {
         });
         // The clients of a single node would only reconnect to it, so after the quiet period it waits only for reserved
         // jobs.
-        match self.is_single_node() && crate::since(drain.started_at) > QUIET_PERIOD {
+        match self.is_single_node() && time::since(drain.started_at) > QUIET_PERIOD {
             true => without_jobs.len() < ids.len(),
             false => must_wait,
         }
@@ -91,24 +88,7 @@ impl NodeContext {
     fn expects_clients(&self, drain: ClientDrain) -> bool {
         let last_arrival = *self.last_arrival.lock();
         !self.is_single_node()
-            && crate::since(drain.started_at) < LOAD_BALANCER_DELAY
-            && last_arrival.is_some_and(|at| crate::since(at) < ARRIVAL_GAP)
-    }
-
-    /// Removes from `connections` those that have a reservation in this group.
-    pub(crate) fn retain_without_jobs(&self, connections: &mut Vec<ConnectionId>) {
-        // Release the session table before locking the state machine, which comes first in the lock order.
-        let phase = self.with_sessions(|local| local.phase());
-        if let (Phase::Open(local), Some(running)) = (phase, self.running.get()) {
-            running.consensus.with_machine(|machine| {
-                connections.retain(|connection| {
-                    let connection = *connection;
-                    !machine.has_reservations(SessionId {
-                        incarnation: local,
-                        connection,
-                    })
-                });
-            });
-        }
+            && time::since(drain.started_at) < LOAD_BALANCER_DELAY
+            && last_arrival.is_some_and(|at| time::since(at) < ARRIVAL_GAP)
     }
 }

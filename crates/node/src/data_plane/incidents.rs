@@ -1,9 +1,10 @@
 //! Collects this node's [incidents](crate::incidents).
 
+use trellis_cluster::DataPlaneControl;
+use trellis_rpc::pb;
 use trellis_types::TubeName;
 
-use super::{DataPlane, NodeContext};
-use crate::incidents::IncidentReport;
+use super::DataPlane;
 
 impl DataPlane {
     /// Reports that this node may have kept a message of any queue from its worker, or a worker from settling one. The
@@ -16,20 +17,16 @@ impl DataPlane {
     pub fn report_queue_incident(&self, queue: &TubeName) {
         self.0.incidents.lock().add_for_queue(queue.clone());
     }
-}
 
-impl NodeContext {
-    /// Returns the incident counts to report to a leader. The start of a drain and the start of a shutdown each count
-    /// as one incident.
-    pub(crate) fn incidents(&self) -> IncidentReport {
-        let undelivered = std::mem::take(&mut self.sessions.lock().undelivered_leases);
-        let mut incidents = self.incidents.lock();
-        undelivered
-            .into_iter()
-            .for_each(|queue| incidents.add_for_queue(queue));
-        let mut report = incidents.report();
-        drop(incidents);
-        report.total += u64::from(self.drain.borrow().is_some()) + u64::from(self.is_stopping());
-        report
+    /// Returns the reply to a probe from another group.
+    pub(crate) fn probe_reply(&self) -> pb::ProbeReply {
+        let incarnation = self.incarnation().unwrap_or_default();
+        let incidents = self.0.incidents();
+        pb::ProbeReply {
+            node: incarnation.node.0,
+            epoch: incarnation.epoch.0,
+            incidents: incidents.total,
+            queue_incidents: incidents.queues,
+        }
     }
 }

@@ -1,76 +1,48 @@
 //! The data plane: the half of a node that serves clients.
 //!
 //! [`DataPlane`] is the public handle, and [`NodeContext`] the state that its tasks share. At its center is the session
-//! table, a state machine without I/O. [`DataPlane::start`] spawns the tasks around it. They open incarnations, forward
-//! batches to the leader, lead when this node is elected, serve reads, check timeouts and notify reserves that span
-//! groups. Replies to writes come from `apply`, through [`DataPlaneObserver`].
-//!
-//! Lock order: state machine, then session table. [`NodeContext::with_sessions`] delivers replies only after it has
-//! released the session table. See design 5 to 9.
+//! table, a state machine without I/O. [`DataPlane::start`] spawns the [tasks](crate::tasks) around it. Replies to
+//! writes come from `apply`, through [`DataPlaneObserver`]. See design 5 to 9.
 
-mod claims;
-mod context;
+mod connect;
 mod control;
-mod discards;
 mod drain;
-mod fencing;
 mod incidents;
-mod read_queue;
-mod reads;
-mod serving_state;
-mod stats;
-mod submit;
-mod worker;
+pub(crate) mod submit;
 
 use std::{
     io,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
-    time::{Duration, Instant},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use futures::stream::BoxStream;
-use parking_lot::Mutex;
-use tokio::{
-    sync::{Notify, oneshot, watch},
-    task::JoinSet,
-};
+use tokio::sync::{oneshot, watch};
 use tonic::Status;
 use tracing::{error, warn};
-use trellis_consensus::{BodyStore, Consensus, DiskQuota, PinnedBody};
+use trellis_consensus::{BodyStore, Consensus, PinnedBody, time};
 use trellis_queue::LeaderCommand;
 use trellis_rpc::pb;
 use trellis_types::{ConnectionId, Epoch, JobId, NodeId, SessionId, Timestamp, TubeName};
 
 use crate::{
-    Budget, CloseReason, ClusterClock, Counters, DataPlaneObserver, NodeMetrics, NodeSettings,
-    OpenSessionError, QueueMetrics, ReplyQueue, ReplySink, Session, WallClock,
-    drain_policy::ClientDrain,
-    groups::{self, ShardingState},
-    leader::{LeaderEvent, LeaderHandle, serve_forward, watch_role},
-    peer_calls::PeerCalls,
-    session::{Phase, SessionTable, run_forwarder},
-    totals::TotalsTable,
+    CloseReason, Counters, DataPlaneObserver, NodeMetrics, NodeSettings, PeerCalls, QueueMetrics,
+    ServingState, WallClock,
+    context::{NodeContext, RunningParts},
+    leader::LeaderEvent,
+    session::Phase,
+    tasks::{
+        fencing::{BUSY_CHECK_INTERVAL, check_timeouts, open_incarnations},
+        forwarder::run_forwarder,
+        leader::{serve_forward, watch_role},
+        notifier::run_notifier,
+        reads::serve_reads,
+        stats,
+    },
 };
-use fencing::{check_timeouts, open_incarnations};
-use read_queue::ReadQueue;
-use reads::serve_reads;
 
 pub use drain::DrainGuard;
-pub(crate) use drain::LOAD_BALANCER_DELAY;
-pub use serving_state::ServingState;
 pub use submit::SubmitError;
-pub use worker::Worker;
-
-/// How often timeouts are checked while batches or reads are pending.
-const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest interval between those checks while nothing is pending. A new command normally has seconds until it
-/// times out.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The check for fencing is scheduled this long after its deadline, so that the deadline has passed when it runs.
-const FENCE_SLACK: Duration = Duration::from_millis(10);
 
 /// A handle to the half of a node that serves clients: its sessions, its stream to the leader, and the leader task
 /// while it leads.
@@ -102,60 +74,6 @@ pub enum LeaderCommandError {
     Failed(String),
 }
 
-/// The state that the tasks and sessions of the data plane share.
-pub(crate) struct NodeContext {
-    pub(crate) node_id: NodeId,
-    pub(crate) settings: NodeSettings,
-    pub(crate) sessions: Mutex<SessionTable>,
-    pub(crate) budget: Arc<Budget>,
-    pub(crate) sharding: ShardingState,
-    pub(crate) bodies: Arc<dyn BodyStore>,
-    pub(crate) clock: ClusterClock,
-    /// Wakes the forwarder, which sends batches to the leader.
-    pub(crate) forwarder_wakeup: Notify,
-    /// Wakes `check_timeouts` early, because a throttled kick may be due before its next check.
-    timeouts_wakeup: Notify,
-    /// Publishes the phase of the session table to the tasks.
-    pub(crate) phase: watch::Sender<Phase>,
-    pub(crate) reads: ReadQueue,
-    /// The leader task, while this node leads.
-    pub(crate) leader: Mutex<Option<LeaderHandle>>,
-    /// While this node leads: how many more bytes of entries fit on the disks of a majority.
-    pub(crate) disk_quota: DiskQuota,
-    /// The feature level of a cluster that this node bootstraps, or 0 if it has not been set.
-    pub(crate) initial_level: AtomicU32,
-    pub(crate) started_at: Instant,
-    /// See [`DataPlane::report_incident`].
-    incidents: Mutex<crate::incidents::Incidents>,
-    pub(crate) discards: Mutex<discards::DiscardLog>,
-    pub(crate) queue_metrics: Mutex<QueueMetrics>,
-    /// Empty until [`DataPlane::start`].
-    running: OnceLock<RunningParts>,
-    serving_state: watch::Sender<ServingState>,
-    /// False while the beanstalkd frontend has not opened its listeners.
-    is_listening: AtomicBool,
-    /// When the latest ping from a leader with a quorum arrived.
-    last_leader_contact: Mutex<Option<Instant>>,
-    /// Set once the node drains. The drain waits for the receivers to be dropped; see [`DrainGuard`].
-    pub(crate) drain: watch::Sender<Option<ClientDrain>>,
-    /// When a beanstalkd client last connected, or [`DataPlane::submit`] was last called. A drain uses this to see
-    /// whether load balancers still send clients.
-    last_arrival: Mutex<Option<Instant>>,
-    totals: Mutex<TotalsTable>,
-    /// Set when the node shuts down. It then opens no further incarnation.
-    stopping: Mutex<bool>,
-    /// The reason given to [`DataPlane::block_clients`], while it applies.
-    block_reason: watch::Sender<Option<&'static str>>,
-    tasks: Mutex<JoinSet<()>>,
-}
-
-/// The dependencies that exist only after [`DataPlane::start`].
-#[derive(Clone)]
-pub(crate) struct RunningParts {
-    pub(crate) consensus: Consensus,
-    pub(crate) peers: Arc<dyn PeerCalls>,
-}
-
 impl DataPlane {
     /// Creates a data plane that does not serve clients yet. `bodies` reads job bodies from the state store.
     pub fn new(node_id: NodeId, settings: NodeSettings, bodies: Arc<dyn BodyStore>) -> Self {
@@ -169,42 +87,9 @@ impl DataPlane {
         settings: NodeSettings,
         bodies: Arc<dyn BodyStore>,
     ) -> Self {
-        let budget = Arc::new(Budget::new(settings.pending_bytes_max));
-        let sessions = SessionTable::new(
-            budget.clone(),
-            settings.commit_timeout,
-            settings.connections_max,
-        );
-        Self(Arc::new(NodeContext {
-            node_id,
-            settings,
-            sessions: Mutex::new(sessions),
-            budget,
-            sharding: ShardingState::default(),
-            bodies,
-            clock: ClusterClock::new(wall_clock),
-            forwarder_wakeup: Notify::new(),
-            timeouts_wakeup: Notify::new(),
-            phase: watch::Sender::new(Phase::Fenced),
-            reads: ReadQueue::default(),
-            leader: Mutex::new(None),
-            disk_quota: DiskQuota::default(),
-            initial_level: AtomicU32::new(0),
-            started_at: crate::now(),
-            incidents: Mutex::default(),
-            discards: Mutex::default(),
-            queue_metrics: Mutex::default(),
-            running: OnceLock::new(),
-            serving_state: watch::Sender::new(ServingState::Closed { reason: "starting" }),
-            is_listening: AtomicBool::new(true),
-            last_leader_contact: Mutex::new(None),
-            drain: watch::Sender::new(None),
-            last_arrival: Mutex::new(None),
-            totals: Mutex::default(),
-            stopping: Mutex::new(false),
-            block_reason: watch::Sender::new(None),
-            tasks: Mutex::new(JoinSet::new()),
-        }))
+        Self(Arc::new(NodeContext::new(
+            wall_clock, node_id, settings, bodies,
+        )))
     }
 
     /// Returns the observer that consensus must be built with.
@@ -225,12 +110,12 @@ impl DataPlane {
             peers: peers.clone(),
         };
         if self.0.running.set(running.clone()).is_err() {
-            error!("the core was started twice");
+            error!("the data plane was started twice");
             return;
         }
         consensus.with_machine(|machine| self.0.sharding.update_table(machine));
         let mut tasks = self.0.tasks.lock();
-        tasks.spawn(groups::run_notifier(self.0.clone(), running.clone()));
+        tasks.spawn(run_notifier(self.0.clone(), running.clone()));
         tasks.spawn(open_incarnations(self.0.clone(), next_epoch));
         tasks.spawn(run_forwarder(self.0.clone(), consensus.clone(), peers));
         tasks.spawn(watch_role(self.0.clone(), consensus));
@@ -255,20 +140,6 @@ impl DataPlane {
         self.0.is_listening.store(is_listening, Ordering::Release);
     }
 
-    /// Opens a session for a beanstalkd connection, whose replies go to `sink`. In a sharded cluster, the session gets
-    /// a router. Fails if the node is not serving clients or has reached its connection limit.
-    pub fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, OpenSessionError> {
-        *self.0.last_arrival.lock() = Some(crate::now());
-        if let Some(table) = self.0.sharding.table() {
-            return groups::connect(self, table, sink);
-        }
-        let reply_queue = ReplyQueue::new(sink);
-        let id = self
-            .0
-            .with_sessions(|sessions| sessions.open_beanstalk_session(reply_queue.clone()))?;
-        Ok(Session::new(id, reply_queue, self.0.clone()))
-    }
-
     /// Enables or disables drain mode (SIGUSR1), in which this node replies `DRAINING` to puts.
     pub fn drain_puts(&self, enabled: bool) {
         self.0
@@ -283,7 +154,7 @@ impl DataPlane {
     pub async fn close_sessions(&self, timeout: Duration) {
         *self.0.stopping.lock() = true;
         let deadline = tokio::time::Instant::now() + timeout;
-        let now = crate::now();
+        let now = time::now();
         self.0
             .with_sessions(|sessions| sessions.begin_shutdown(now));
         let halfway = tokio::time::Instant::now() + timeout / 2;
@@ -357,7 +228,7 @@ impl DataPlane {
     /// Returns the time since the latest ping from a leader with a quorum, or `None` if there has been none.
     pub fn leader_contact_age(&self) -> Option<Duration> {
         let last_contact = *self.0.last_leader_contact.lock();
-        last_contact.map(|last_contact| crate::now().saturating_duration_since(last_contact))
+        last_contact.map(|last_contact| time::now().saturating_duration_since(last_contact))
     }
 
     /// Whether this node serves clients and has had contact with a leader within [`NodeSettings::ready_within`].
@@ -412,11 +283,6 @@ impl DataPlane {
     /// Records the clock reading in a hello response that has just arrived from `node`.
     pub fn on_clock_report(&self, node: NodeId, clock: pb::Clock) {
         self.0.clock.record_reading(node, clock.into());
-    }
-
-    /// Drops the clock readings of the nodes for which `keep` returns false.
-    pub fn retain_clocks(&self, keep: impl Fn(NodeId) -> bool) {
-        self.0.clock.retain_peers(keep);
     }
 
     /// Returns this node's estimate of cluster time, or `None` before the first ping from a leader.

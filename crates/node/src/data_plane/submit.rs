@@ -5,15 +5,17 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use trellis_consensus::time;
 use trellis_queue::{
     Command,
     managed::{Disposition, QueuePosition, SettleCommand, Settlement},
 };
 use trellis_types::{Seconds, Timestamp, TubeName};
 
-use super::{DataPlane, reads::read_index};
+use super::DataPlane;
 use crate::{
-    CloseReason, OpenSessionError, ReplyQueue, ReplySink, Session, SessionReply, SessionRequest,
+    CloseReason, OpenSessionError, ReplySink, Session, SessionReply, SessionRequest,
+    reply_queue::ReplyQueue, session::SessionKind, tasks::reads::read_index,
 };
 
 /// A request ended without a reply. The variant determines whether a retry is safe.
@@ -31,7 +33,7 @@ pub enum SubmitError {
 }
 
 /// How long to wait for the reply to a canceled pull. It is also the margin that is added to the timeout of a command.
-pub(super) const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between attempts to get a read index.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -52,12 +54,18 @@ impl DataPlane {
             _ => None,
         };
         let (sender, receiver) = oneshot::channel();
-        let sink = Arc::new(OneshotSink(Mutex::new(Some(sender))));
+        let sender = Mutex::new(Some(sender));
+        // Only the first event is passed on, and the caller may have stopped waiting for it.
+        let sink = Arc::new(CallbackSink(move |event| {
+            if let Some(sender) = sender.lock().take() {
+                let _ = sender.send(event);
+            }
+        }));
         let reply_queue = ReplyQueue::new(sink);
-        *self.0.last_arrival.lock() = Some(crate::now());
+        *self.0.last_arrival.lock() = Some(time::now());
         let id = self.0.with_sessions(|sessions| match command {
             Command::Pull(_) if sessions.refuses_clients => Err(OpenSessionError::NotServing),
-            _ => sessions.open_api_session(reply_queue.clone()),
+            _ => sessions.open_session(SessionKind::Api, reply_queue.clone()),
         })?;
         let session = Session::new(id, reply_queue, self.0.clone());
         session.submit(&mut vec![SessionRequest::Command(Box::new(command))]);
@@ -102,10 +110,10 @@ impl DataPlane {
 }
 
 /// What a [`ReplySink`] receives: a reply, or the reason why the session was closed.
-pub(super) type SinkEvent = Result<SessionReply, CloseReason>;
+pub(crate) type SinkEvent = Result<SessionReply, CloseReason>;
 
 /// Converts an event into the result of a command. `None` means that nothing arrived in time.
-pub(super) fn to_submit_result(event: Option<SinkEvent>) -> Result<SessionReply, SubmitError> {
+pub(crate) fn to_submit_result(event: Option<SinkEvent>) -> Result<SessionReply, SubmitError> {
     match event {
         // An API session gets this error only if the command had no effect. If the outcome is unknown, it is closed
         // instead.
@@ -178,26 +186,15 @@ impl Drop for CancelGuard {
     }
 }
 
-/// A sink that passes on only the first reply, or the close of the session.
-struct OneshotSink(Mutex<Option<oneshot::Sender<SinkEvent>>>);
+/// A sink that passes each reply, and the close of the session, to a function.
+pub(crate) struct CallbackSink<F>(pub(crate) F);
 
-impl OneshotSink {
-    fn send(&self, event: SinkEvent) {
-        if let Some(sender) = self.0.lock().take() {
-            // The caller may have stopped waiting.
-            let _ = sender.send(event);
-        }
-    }
-}
-
-impl ReplySink for OneshotSink {
+impl<F: Fn(SinkEvent) + Send + Sync + 'static> ReplySink for CallbackSink<F> {
     fn deliver(&self, replies: &mut Vec<SessionReply>) {
-        if let Some(reply) = replies.drain(..).next() {
-            self.send(Ok(reply));
-        }
+        replies.drain(..).map(Ok).for_each(&self.0);
     }
 
     fn close(&self, reason: CloseReason) {
-        self.send(Err(reason));
+        (self.0)(Err(reason));
     }
 }

@@ -12,57 +12,23 @@ use std::{
 };
 
 use tokio::{sync::mpsc, time::sleep_until};
+use trellis_consensus::time;
 use trellis_queue::RoutingTable;
 use trellis_types::{ConnectionId, GroupId};
 
-use super::{
-    GroupEvent, GroupRequest,
-    link::{
-        self,
-        client::RemoteSession,
-        session::{EventCallback, GroupSession},
-    },
-    router::{Router, RouterAction},
-};
+use super::link::{self, client::RemoteSession, session::GroupSession};
 use crate::{
-    CloseReason, DataPlane, OpenSessionError, ReplyQueue, ReplySink, Session, SessionReply,
-    SessionRequest,
+    CloseReason, DataPlane, OpenSessionError, ReplySink, Session, SessionReply, SessionRequest,
     drain_policy::{CHECK_INTERVAL, ClientDrain},
+    reply_queue::ReplyQueue,
     request::RequestStats,
-    session::{Phase, SessionKind},
+    router::{
+        EventCallback, GroupEvent, GroupRequest, Router, RouterAction, RouterHandle, RouterInput,
+    },
 };
 
 /// How long a router keeps executing the requests of a client that has disconnected.
 const DISCONNECT_GRACE: Duration = Duration::from_secs(5);
-
-/// Clients that connected before the node had a routing table have no router, and must reconnect. This is how long
-/// those with a reservation may take to finish it.
-pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(3);
-
-const RECONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// An input to a router's task.
-pub(crate) enum RouterInput {
-    Requests(Vec<SessionRequest>),
-    /// The client has closed its sending side, but some of its input may still be unread.
-    HungUp,
-    /// The client has closed its sending side, and all its input has been read.
-    HalfClosed,
-    /// The frontend has dropped the session.
-    Disconnected,
-    /// An event from a group session. The number distinguishes that session from earlier ones in the same group.
-    Group(GroupId, u64, GroupEvent),
-}
-
-/// Sends inputs to the task of a client's router.
-pub(crate) struct RouterHandle(mpsc::UnboundedSender<RouterInput>);
-
-impl RouterHandle {
-    pub(crate) fn send(&self, input: RouterInput) {
-        // Sending fails only if the task has ended, and then the connection is being closed.
-        let _ = self.0.send(input);
-    }
-}
 
 /// Opens a session for a client of a sharded cluster, and spawns the task of its router.
 pub(crate) fn connect(
@@ -146,9 +112,9 @@ impl RouterTask {
                 .data_plane
                 .0
                 .with_sessions(|sessions| sessions.drain_mode);
-            let wakeup = self.router.drive(crate::now());
+            let wakeup = self.router.drive(time::now());
             self.update_waiter_count();
-            if self.run_actions() || exit_at.is_some_and(|deadline| deadline <= crate::now()) {
+            if self.run_actions() || exit_at.is_some_and(|deadline| deadline <= time::now()) {
                 return;
             }
             let wakeup = wakeup.into_iter().chain(exit_at).chain(next_check).min();
@@ -160,7 +126,7 @@ impl RouterTask {
             };
             tokio::select! {
                 input = inputs.recv() => {
-                    let now = crate::now();
+                    let now = time::now();
                     let mut next = input;
                     while let Some(input) = next {
                         if matches!(input, RouterInput::Disconnected) {
@@ -176,7 +142,7 @@ impl RouterTask {
                     }
                     let current = table.borrow_and_update().clone();
                     if let Some((_, table)) = current {
-                        self.router.update_table(table, crate::now());
+                        self.router.update_table(table, time::now());
                     }
                 }
                 Ok(()) = drain_state.changed() => {}
@@ -189,7 +155,7 @@ impl RouterTask {
     fn advance_drain(&mut self, drain: ClientDrain) -> Instant {
         let mut without_jobs = vec![self.id];
         self.data_plane.0.retain_without_jobs(&mut without_jobs);
-        let now = crate::now();
+        let now = time::now();
         self.router
             .advance_drain(drain, self.id, without_jobs.is_empty(), now);
         now + CHECK_INTERVAL
@@ -340,39 +306,5 @@ impl Drop for RouterTask {
         if self.is_multi_group_waiter {
             sharding.multi_group_waiters.fetch_sub(1, Ordering::Relaxed);
         }
-    }
-}
-
-/// Disconnects the clients that have no router, so that they reconnect and get one. A client with a reservation gets up
-/// to [`RECONNECT_GRACE`] to finish it.
-pub(crate) async fn close_unrouted_clients(data_plane: DataPlane) {
-    let start = crate::now();
-    loop {
-        let grace_ended = crate::since(start) >= RECONNECT_GRACE;
-        let mut unrouted = data_plane
-            .0
-            .with_sessions(|sessions| sessions.sessions_of_kind(SessionKind::Beanstalk));
-        if unrouted.is_empty() {
-            return;
-        }
-        if !grace_ended {
-            data_plane.0.retain_without_jobs(&mut unrouted);
-        }
-        let now = crate::now();
-        data_plane.0.with_sessions(|sessions| {
-            for id in unrouted {
-                match grace_ended {
-                    true => sessions.close(id, Some(CloseReason::Drained)),
-                    false => sessions.close_gracefully(id, now),
-                }
-            }
-        });
-        if !matches!(
-            data_plane.0.with_sessions(|sessions| sessions.phase()),
-            Phase::Open(_)
-        ) {
-            return;
-        }
-        tokio::time::sleep(RECONNECT_CHECK_INTERVAL).await;
     }
 }

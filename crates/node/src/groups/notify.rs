@@ -11,7 +11,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -20,18 +19,13 @@ use tokio::sync::{Notify, oneshot};
 use trellis_queue::Machine;
 use trellis_types::{JobId, SessionId, Timestamp, TubeName};
 
-use crate::data_plane::{NodeContext, RunningParts};
-
 /// How long a notified subscriber has to reserve a job before the next one is notified of it.
-const RENOTIFY_DELAY: Duration = Duration::from_millis(20);
-
-/// How often the subscribers' reservations are checked for `DEADLINE_SOON` while no entries are applied.
-const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const RENOTIFY_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(crate) struct Notifier {
     subscribers: Mutex<Subscribers>,
-    wakeup: Notify,
+    pub(crate) wakeup: Notify,
 }
 
 #[derive(Default)]
@@ -88,13 +82,13 @@ impl Notifier {
         matching.count() as u64
     }
 
-    fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.subscribers.lock().by_number.is_empty()
     }
 
     /// Notifies and removes the subscribers that have a ready job or an expiring reservation. `notified_jobs` holds the
     /// jobs that were announced recently, each with the time from which it may be announced again.
-    fn notify_subscribers(
+    pub(crate) fn notify_subscribers(
         &self,
         machine: &Machine,
         cluster_time: Timestamp,
@@ -136,38 +130,6 @@ impl Notifier {
                 // The subscriber may just have left. The job is then announced to the next one after `RENOTIFY_DELAY`.
                 let _ = subscriber.sender.send(());
             }
-        }
-    }
-}
-
-/// Checks the subscribers whenever entries are applied, and periodically. Sleeps while there are no subscribers.
-pub(crate) async fn run_notifier(context: Arc<NodeContext>, running: RunningParts) {
-    let mut applied = running.consensus.applied();
-    let mut notified_jobs = HashMap::new();
-    loop {
-        if context.sharding.notifier.is_idle() {
-            context.sharding.notifier.wakeup.notified().await;
-        }
-        applied.borrow_and_update();
-        let now = crate::now();
-        let cluster_time = context.clock.estimate_at(now).unwrap_or_default();
-        running.consensus.with_machine(|machine| {
-            let cluster_time = cluster_time.max(machine.now());
-            context.sharding.notifier.notify_subscribers(
-                machine,
-                cluster_time,
-                &mut notified_jobs,
-                now,
-            );
-        });
-        let delay = match notified_jobs.is_empty() {
-            true => DEADLINE_CHECK_INTERVAL,
-            false => RENOTIFY_DELAY,
-        };
-        tokio::select! {
-            changed = applied.changed() => if changed.is_err() { return },
-            () = context.sharding.notifier.wakeup.notified() => {}
-            () = tokio::time::sleep(delay) => {}
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Detects faults of other groups' nodes. Workers may reach this group's queues through those nodes, so such a fault
 //! must not count against their messages (ADR 0015).
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -9,12 +9,10 @@ use trellis_queue::{Machine, RoutingTable};
 use trellis_rpc::pb;
 use trellis_types::Timestamp;
 
-use super::link::forward::forwarding_client;
+use super::{Groups, link::forward::forwarding_client};
 use crate::{
-    DataPlane,
     incidents::{Faults, IncidentCursor, IncidentReport},
     leader::LeaderEvent,
-    membership::ClusterContext,
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,7 +25,8 @@ const OUTAGE_FAULT_MS: u64 = 6_000;
 
 /// Probes all nodes of the other groups and reports each round to the leader task. It probes only while this node
 /// leads, and from feature level 3.
-pub(crate) async fn probe_other_groups(context: Arc<ClusterContext>, data_plane: DataPlane) {
+pub(crate) async fn probe_other_groups(groups: Groups) {
+    let data_plane = &groups.data_plane;
     let mut tables = data_plane.0.sharding.subscribe();
     if tables.wait_for(Option::is_some).await.is_err() {
         return;
@@ -49,7 +48,7 @@ pub(crate) async fn probe_other_groups(context: Arc<ClusterContext>, data_plane:
         let others = table.groups.iter().filter(|group| group.number != home);
         let probes = others
             .flat_map(|group| &group.addresses)
-            .map(async |address| (address.clone(), probe(&context, &table, address).await));
+            .map(async |address| (address.clone(), probe(&groups, &table, address).await));
         let faults = history.observe(join_all(probes.collect::<Vec<_>>()).await, timestamp);
         // If the term has ended, the next leader records a fault anyway.
         let _ = leader
@@ -106,12 +105,8 @@ impl ProbeHistory {
     }
 }
 
-async fn probe(
-    context: &ClusterContext,
-    table: &RoutingTable,
-    address: &str,
-) -> Option<pb::ProbeReply> {
-    let mut client = forwarding_client(context, table, address).ok()?;
+async fn probe(groups: &Groups, table: &RoutingTable, address: &str) -> Option<pb::ProbeReply> {
+    let mut client = forwarding_client(groups, table, address).ok()?;
     let reply = timeout(PROBE_TIMEOUT, client.probe(pb::ProbeRequest {})).await;
     match reply.ok()? {
         Ok(reply) => Some(reply.into_inner()),

@@ -16,15 +16,15 @@ use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tracing::{info, warn};
+use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, forward_target, propose};
 use trellis_queue::{GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable};
 use trellis_rpc::pb::{self, adopt_reply};
 use trellis_types::{GroupId, TubeName};
 
-use super::admin::{
-    commit_table, decode_table, link_client, local_group_entry, member_addresses, permanent,
-    retryable, split_cluster_id, with_machine,
+use super::table::{
+    commit_table, decode_table, link_client, local_group_entry, member_addresses, split_cluster_id,
+    with_machine,
 };
-use crate::membership::{AdminError, ClusterContext, HOPS_MAX, admin};
 
 /// How long a group may take to respond. It is short because puts to a tube that is being placed wait for it.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,12 +56,12 @@ pub(super) async fn adopt(
     let reply = match timeout(ADOPT_TIMEOUT, response).await {
         Ok(Ok(reply)) => reply.into_inner(),
         Ok(Err(status)) => {
-            return Err(retryable(format!(
+            return Err(AdminError::retryable(format!(
                 "no node of a group responds at {address}: {}; expected a peer address (port 11301 by default)",
                 status.message()
             )));
         }
-        Err(_) => return Err(retryable(format!("{address} does not respond"))),
+        Err(_) => return Err(AdminError::retryable(format!("{address} does not respond"))),
     };
     match reply.error {
         Some(reason) => Err(AdminError {
@@ -82,18 +82,21 @@ pub(super) async fn adopt_in_group(
     let mut responses: FuturesUnordered<_> = addresses
         .map(|address| adopt(context, address, group.number, table))
         .collect();
-    let mut last_error = retryable("no address found");
+    let mut last_error = AdminError::retryable("no address found");
     while let Some(reply) = responses.next().await {
         match reply {
             Err(error) if error.retryable => last_error = error,
             // The group has rejected the request, so its other nodes would do the same.
             Err(error) => {
-                return Err(permanent(format!("group {}: {error}", group.number)));
+                return Err(AdminError::permanent(format!(
+                    "group {}: {error}",
+                    group.number
+                )));
             }
             reply => return reply,
         }
     }
-    Err(retryable(format!(
+    Err(AdminError::retryable(format!(
         "group {} does not respond: {last_error}",
         group.number
     )))
@@ -106,7 +109,7 @@ pub(super) async fn serve_adopt(
     request: pb::AdoptRequest,
 ) -> Result<pb::AdoptReply, Status> {
     if context.leader_term().is_none() {
-        let Some((_, address)) = admin::forward_target(context, request.hops_left) else {
+        let Some((_, address)) = forward_target(context, request.hops_left) else {
             return Err(Status::unavailable("this group currently has no leader"));
         };
         let hops_left = request.hops_left.saturating_sub(1);
@@ -161,11 +164,11 @@ fn job_count(machine: &Machine) -> u64 {
 
 /// Waits until the cluster has a feature level. A cluster that has just been bootstrapped sets it shortly afterwards.
 pub(super) async fn wait_for_feature_level(context: &ClusterContext) -> Result<(), AdminError> {
-    let mut level = context.applied_info.watch_level();
+    let mut level = context.watch_level();
     let result = timeout(FEATURE_LEVEL_TIMEOUT, level.wait_for(|level| *level > 0)).await;
     match result {
         Ok(Ok(_)) => Ok(()),
-        _ => Err(retryable("that cluster is still being formed")),
+        _ => Err(AdminError::retryable("that cluster is still being formed")),
     }
 }
 
@@ -187,15 +190,15 @@ async fn install_table(
         )
     });
     let Some((is_new, is_fresh, version, level)) = local else {
-        return Err(retryable("this node is still starting"));
+        return Err(AdminError::retryable("this node is still starting"));
     };
     if level < 2 {
-        return Err(permanent(
+        return Err(AdminError::permanent(
             "some members of that cluster do not support groups: finish its upgrade first",
         ));
     }
     if is_new && !is_fresh {
-        return Err(permanent(
+        return Err(AdminError::permanent(
             "that cluster has or had jobs: a new group must start with empty data directories",
         ));
     }
@@ -205,9 +208,9 @@ async fn install_table(
     let join = is_new.then_some(LeaderCommand::JoinGroups(number));
     let commands = join.into_iter();
     let commands = commands.chain([LeaderCommand::SetRouting(Box::new(table))]);
-    admin::propose(context, commands.collect())
+    propose(context, commands.collect())
         .await
-        .map_err(retryable)
+        .map_err(AdminError::retryable)
 }
 
 /// Commits the pending rules if all groups agree. Otherwise rolls them back and returns the reason. The caller must
@@ -232,10 +235,12 @@ pub(super) async fn finish_placement(context: &ClusterContext) -> Result<(), Adm
     let mut first_error = local_misplaced.map(|tube| misplaced_tube_error(&tube, GroupId(0)));
     for (group, reply) in groups.iter().zip(replies) {
         let group_error = match reply {
-            Ok(reply) if reply.routing_version < table.version => Some(retryable(format!(
-                "group {} has not accepted the routing table yet",
-                group.number
-            ))),
+            Ok(reply) if reply.routing_version < table.version => {
+                Some(AdminError::retryable(format!(
+                    "group {} has not accepted the routing table yet",
+                    group.number
+                )))
+            }
             Ok(reply) => reply.misplaced.map(|misplaced| {
                 let tube = MisplacedTube {
                     name: TubeName::parse(&misplaced.tube)
@@ -294,7 +299,7 @@ fn misplaced_tube_error(tube: &MisplacedTube, group: GroupId) -> AdminError {
         jobs,
         is_queue,
     } = tube;
-    permanent(match is_queue {
+    AdminError::permanent(match is_queue {
         true => format!(
             "{name} is a queue in group {group}, and queues cannot be moved: when it is empty, delete it (`trellis \
              queues delete {name}`), place it, and create it again"

@@ -17,7 +17,7 @@ const NODE_STALL_MS: u64 = 1_000;
 
 /// The faults and node progress that the leader has observed in its term.
 #[derive(Debug)]
-pub(super) struct FaultDetector {
+pub(crate) struct FaultDetector {
     /// The faults that have not been proposed yet.
     pending: Faults,
     /// The open incarnations that are not suspended.
@@ -39,7 +39,7 @@ struct NodeProgress {
 
 impl FaultDetector {
     /// Starts with a pending fault, because a change of leader is one. This also covers every restart and restore.
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             pending: Faults {
                 cluster: true,
@@ -51,27 +51,27 @@ impl FaultDetector {
         }
     }
 
-    pub(super) fn report_cluster_fault(&mut self) {
+    pub(crate) fn report_cluster_fault(&mut self) {
         self.pending.cluster = true;
     }
 
-    pub(super) fn take_pending(&mut self) -> Faults {
+    pub(crate) fn take_pending(&mut self) -> Faults {
         std::mem::take(&mut self.pending)
     }
 
-    pub(super) fn on_proposed(&mut self, at: Timestamp) {
+    pub(crate) fn on_proposed(&mut self, at: Timestamp) {
         self.proposals.push_back(at);
     }
 
     /// Records that a proposal was applied or has failed. Proposals complete in order unless they fail, so it is taken
     /// to be the oldest.
-    pub(super) fn on_proposal_completed(&mut self, succeeded: bool, now: Timestamp) {
+    pub(crate) fn on_proposal_completed(&mut self, succeeded: bool, now: Timestamp) {
         let took = self.proposals.pop_front().map_or(0, |at| now.ms_since(at));
         self.pending.cluster |= !succeeded || took > COMMIT_STALL_MS;
     }
 
     /// Records a node's reply to a ping. `ping` holds the commit index and the time at which it was sent.
-    pub(super) fn on_pong(
+    pub(crate) fn on_pong(
         &mut self,
         incarnation: IncarnationId,
         ping: (u64, Timestamp),
@@ -88,13 +88,13 @@ impl FaultDetector {
         node.incidents.update(incidents, &mut self.pending);
     }
 
-    pub(super) fn on_probed(&mut self, at: Timestamp, faults: Faults) {
+    pub(crate) fn on_probed(&mut self, at: Timestamp, faults: Faults) {
         self.last_probe = at;
         self.pending.add(faults);
     }
 
     /// Sets the incarnations to monitor, then checks for stalls.
-    pub(super) fn track(&mut self, active: &[IncarnationId], now: Timestamp) {
+    pub(crate) fn track(&mut self, active: &[IncarnationId], now: Timestamp) {
         self.nodes
             .retain(|incarnation, _| active.contains(incarnation));
         for incarnation in active {
@@ -118,7 +118,7 @@ impl FaultDetector {
     }
 
     /// The time up to which no fault can have gone unnoticed.
-    pub(super) fn observed_through(&self, now: Timestamp, has_other_groups: bool) -> Timestamp {
+    pub(crate) fn observed_through(&self, now: Timestamp, has_other_groups: bool) -> Timestamp {
         let heard = self.nodes.values().map(|node| node.last_answered_ping);
         heard
             .chain(self.proposals.front().copied())

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Instant};
 
-use crate::incidents::{Faults, IncidentReport};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -10,7 +9,10 @@ use trellis_queue::LeaderCommand;
 use trellis_rpc::pb::forward_downstream::FromLeader;
 use trellis_types::{IncarnationId, Timestamp};
 
-use crate::clock::LeaderClock;
+use crate::{
+    clock::LeaderClock,
+    incidents::{Faults, IncidentReport},
+};
 
 /// The capacity of the leader task's event channel.
 pub(crate) const EVENTS_MAX: usize = 1_024;
@@ -22,16 +24,16 @@ pub(crate) const DOWNSTREAM_MESSAGES_MAX: usize = 64;
 pub(crate) struct LeaderHandle {
     pub(crate) term: u64,
     pub(crate) events: mpsc::Sender<LeaderEvent>,
-    pub(super) state: Arc<LeaderState>,
+    pub(crate) state: Arc<LeaderState>,
 }
 
 /// The state that other tasks read without sending an event.
-pub(super) struct LeaderState {
-    pub(super) clock: LeaderClock,
+pub(crate) struct LeaderState {
+    pub(crate) clock: LeaderClock,
     /// No majority has acknowledged this leader within the election timeout, so it serves no streams or reads.
-    pub(super) quorum_lost: Mutex<bool>,
+    pub(crate) quorum_lost: Mutex<bool>,
     /// The incarnations that were live at the latest check.
-    pub(super) live: Mutex<Vec<IncarnationId>>,
+    pub(crate) live: Mutex<Vec<IncarnationId>>,
 }
 
 pub(crate) enum LeaderEvent {

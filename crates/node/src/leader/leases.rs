@@ -25,6 +25,7 @@ pub(crate) mod model;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use trellis_consensus::time;
 use trellis_types::{IncarnationId, Timestamp};
 
 /// How far a reply to a ping extends the lease. It spans several ping intervals, and is half the time after which an
@@ -76,8 +77,7 @@ impl DeliveryLeases {
     pub(crate) fn renew(&mut self, incarnation: IncarnationId, ping_time: Timestamp) {
         let lease = self.get_or_insert(incarnation);
         if !lease.revoked {
-            let expiry =
-                ping_time.after_ms(u64::try_from(DELIVERY_LEASE.as_millis()).unwrap_or(u64::MAX));
+            let expiry = ping_time.after_ms(time::millis(DELIVERY_LEASE));
             lease.expiry = lease.expiry.max(expiry);
         }
     }

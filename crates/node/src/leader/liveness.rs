@@ -13,10 +13,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use trellis_cluster::timeouts::LIVE_AGE_MAX;
 use trellis_queue::{IncarnationView, LeaderCommand};
 use trellis_types::IncarnationId;
 
-pub(crate) const LIVE_AGE_MAX: Duration = Duration::from_millis(1_500);
 /// A check that runs this much later than scheduled means that the leader itself was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// [`LivenessTracker::check`] returns at most one command per incarnation in this time.

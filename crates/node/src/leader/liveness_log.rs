@@ -4,7 +4,7 @@ use tracing::{info, warn};
 use trellis_consensus::Membership;
 use trellis_queue::LeaderCommand;
 
-pub(super) fn log_liveness_changes(commands: &[LeaderCommand], membership: &Membership) {
+pub(crate) fn log_liveness_changes(commands: &[LeaderCommand], membership: &Membership) {
     for command in commands {
         let (LeaderCommand::SuspendIncarnation(incarnation)
         | LeaderCommand::ResumeIncarnation(incarnation)

@@ -5,7 +5,7 @@
 //! node, which owns its client sessions and ends when the node restarts or loses contact for too long. The leader
 //!
 //! - combines the batches into log entries and timestamps them with *cluster time*, the replicated clock ([`batcher`]);
-//! - proposes a *tick*, an entry with only a timestamp, when a timer of the state machine is due ([`task`]);
+//! - proposes a *tick*, an entry with only a timestamp, when a timer of the state machine is due ;
 //! - suspends, resumes and expires incarnations according to their replies to pings ([`liveness`]);
 //! - grants delivery leases, which limit the reservations that a node may report to clients ([`leases`]);
 //! - records cluster faults, so that a delivery that failed because of one does not count against the message
@@ -17,19 +17,18 @@
 //!   batches.
 //! - A leader that no majority has acknowledged within the election timeout closes its streams and serves no reads.
 //!
+//! This module does no I/O; see [`tasks::leader`](crate::tasks::leader).
+//!
 //! One task owns the state. The two mutexes that it shares with other tasks are never held while another lock is taken.
 //! See design 4 to 7.
 
 mod batcher;
-mod faults;
-mod handle;
+pub(crate) mod faults;
+pub(crate) mod handle;
 mod leases;
 mod liveness;
-mod liveness_log;
-mod quorum_ack;
-mod role;
-mod stream;
-mod task;
+pub(crate) mod liveness_log;
+pub(crate) mod quorum_ack;
 
 pub(crate) use batcher::ProposalBatcher;
 #[cfg(feature = "model")]
@@ -39,5 +38,3 @@ pub(crate) use leases::DeliveryLeases;
 #[cfg(feature = "model")]
 pub use leases::model::ModelDeliveryLeases;
 pub(crate) use liveness::LivenessTracker;
-pub(crate) use role::watch_role;
-pub(crate) use stream::serve_forward;

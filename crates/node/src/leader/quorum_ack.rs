@@ -7,21 +7,21 @@ use std::time::{Duration, Instant};
 /// Consensus stops reporting this once the leader is deposed, and the fallback is the time of the election. Keeping the
 /// maximum preserves the true value.
 #[derive(Debug)]
-pub(super) struct LastQuorumAck(Instant);
+pub(crate) struct LastQuorumAck(Instant);
 
 impl LastQuorumAck {
-    pub(super) fn new(elected: Instant) -> Self {
+    pub(crate) fn new(elected: Instant) -> Self {
         Self(elected)
     }
 
     /// Records that the acknowledgement was `age` old at `now`.
-    pub(super) fn observe(&mut self, age: Duration, now: Instant) {
+    pub(crate) fn observe(&mut self, age: Duration, now: Instant) {
         if let Some(acknowledged_at) = now.checked_sub(age) {
             self.0 = self.0.max(acknowledged_at);
         }
     }
 
-    pub(super) fn age(&self, now: Instant) -> Duration {
+    pub(crate) fn age(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.0)
     }
 }

@@ -14,7 +14,9 @@ use super::{
     batches::PendingItem,
     pipeline::{RequestState, RevokeOutcome},
 };
-use crate::{CloseReason, DeliveredMessage, SessionReply, SessionRequest};
+use crate::{
+    CloseReason, DeliveredMessage, SessionReply, SessionRequest, throttle::is_other_work_recent,
+};
 
 /// The context in which the events of a log entry are processed.
 pub(crate) struct AppliedEntry<'a> {
@@ -158,7 +160,7 @@ impl SessionTable {
         }
         match status {
             CommandStatus::Reply(CommandReply::KickedChunk { count, remaining }) => {
-                let others_active = crate::is_other_work_recent(self.last_other_work, now);
+                let others_active = is_other_work_recent(self.last_other_work, now);
                 match session.on_kick_chunk_applied(index, (*count, *remaining), now, others_active)
                 {
                     Ok(reply) => session.complete(index, reply),

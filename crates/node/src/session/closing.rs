@@ -9,14 +9,8 @@ use std::{sync::Arc, time::Instant};
 
 use trellis_types::{ConnectionId, IncarnationId, SessionId};
 
-use super::{Phase, SessionTable};
-use crate::{CloseReason, ReplyQueue};
-
-/// The reply queue of a client that sent `quit` and is waiting for the close, and the time at which it began to wait.
-type PendingQuit = Option<(Arc<ReplyQueue>, Instant)>;
-
-/// The sessions whose `CloseSession` command is not applied yet.
-pub(super) type PendingCloses = rustc_hash::FxHashMap<ConnectionId, PendingQuit>;
+use super::{Phase, SessionTable, table::PendingCloses};
+use crate::{CloseReason, reply_queue::ReplyQueue};
 
 impl SessionTable {
     /// Ends a session whose client sent `quit`. All earlier requests are answered.

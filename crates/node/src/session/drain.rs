@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use trellis_types::ConnectionId;
 
-use super::{SessionKind, SessionState, SessionTable};
+use super::{SessionKind, SessionTable, pipeline::SessionState};
 use crate::{
     CloseReason,
     drain_policy::{ClientDrain, ConnectionActivity, DrainAction},

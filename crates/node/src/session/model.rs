@@ -3,6 +3,8 @@
 //! Methods described as *mutations* break a rule of the design on purpose, to prove that the model checker detects the
 //! violation.
 
+mod output;
+
 use std::{
     hash::{Hash, Hasher},
     sync::Arc,
@@ -15,21 +17,16 @@ use trellis_consensus::{BodyStore, PinnedBody};
 use trellis_queue::{Event, Machine};
 use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId, Timestamp, TubeName};
 
+pub use self::output::ClientOutput;
+use self::output::RecordingSink;
+pub(crate) use self::output::summarize_reply;
 use super::{
-    DeliveryLease, PendingRead, Phase, ReadQuery, SessionTable, apply, batches::PendingItem,
+    DeliveryLease, PendingRead, Phase, ReadQuery, SessionKind, SessionTable, apply,
+    batches::PendingItem,
 };
-use crate::{Budget, CloseReason, ReplyQueue, ReplySink, SessionReply, SessionRequest};
+use crate::{CloseReason, SessionReply, SessionRequest, budget::Budget, reply_queue::ReplyQueue};
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Something that a client receives from the node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum ClientOutput {
-    /// A reply: its protocol keyword, and its job ID or watch count (0 if it has neither).
-    Reply(&'static str, u64),
-    /// The end of the session.
-    Closed(CloseReason),
-}
 
 /// A zero-timeout reserve that is waiting for a read.
 #[derive(Clone, Debug)]
@@ -62,26 +59,6 @@ pub struct ModelSessionTable {
     pub forwarder_awake: bool,
 }
 
-struct RecordingSink {
-    connection: ConnectionId,
-    outputs: Arc<Mutex<Vec<(ConnectionId, ClientOutput)>>>,
-}
-
-impl ReplySink for RecordingSink {
-    fn deliver(&self, replies: &mut Vec<SessionReply>) {
-        self.outputs.lock().extend(replies.drain(..).map(|reply| {
-            let (keyword, job) = summarize_reply(&reply);
-            (self.connection, ClientOutput::Reply(keyword, job))
-        }));
-    }
-
-    fn close(&self, reason: CloseReason) {
-        self.outputs
-            .lock()
-            .push((self.connection, ClientOutput::Closed(reason)));
-    }
-}
-
 struct NoBodies;
 
 impl BodyStore for NoBodies {
@@ -91,27 +68,6 @@ impl BodyStore for NoBodies {
 
     fn pin_body(&self, _: JobId, _: u32) -> PinnedBody {
         PinnedBody::from_bytes(Bytes::new())
-    }
-}
-
-/// Reduces a reply to its protocol keyword and its job ID or watch count.
-pub(crate) fn summarize_reply(reply: &SessionReply) -> (&'static str, u64) {
-    match reply {
-        SessionReply::Inserted(job) => ("INSERTED", job.0),
-        SessionReply::Reserved { job, .. } => ("RESERVED", job.0),
-        SessionReply::Found { job, .. } => ("FOUND", job.0),
-        SessionReply::Using(_) => ("USING", 0),
-        SessionReply::Watching(count) => ("WATCHING", *count as u64),
-        SessionReply::DeadlineSoon => ("DEADLINE_SOON", 0),
-        SessionReply::TimedOut => ("TIMED_OUT", 0),
-        SessionReply::Deleted => ("DELETED", 0),
-        SessionReply::Released => ("RELEASED", 0),
-        SessionReply::Buried => ("BURIED", 0),
-        SessionReply::NotFound => ("NOT_FOUND", 0),
-        SessionReply::OutOfMemory => ("OUT_OF_MEMORY", 0),
-        SessionReply::InternalError => ("INTERNAL_ERROR", 0),
-        SessionReply::Draining => ("DRAINING", 0),
-        _ => ("another word", 0),
     }
 }
 
@@ -210,7 +166,9 @@ impl ModelSessionTable {
     pub fn connect(&mut self) -> Option<ConnectionId> {
         let id = ConnectionId(self.table.last_connection_id + 1);
         let reply_queue = self.new_reply_queue(id);
-        self.table.open_beanstalk_session(reply_queue).ok()
+        self.table
+            .open_session(SessionKind::Beanstalk, reply_queue)
+            .ok()
     }
 
     fn new_reply_queue(&self, connection: ConnectionId) -> Arc<ReplyQueue> {

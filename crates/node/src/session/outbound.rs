@@ -9,7 +9,7 @@ use super::{
     batches::{BatchQueue, INTERNAL_ITEM_BYTES, PendingItem, internal_item},
     tube_refs::{TubeRefKind, TubeRefs},
 };
-use crate::Budget;
+use crate::budget::Budget;
 
 /// The state that sessions modify when they submit commands.
 pub(crate) struct Outbound {

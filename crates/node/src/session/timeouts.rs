@@ -11,9 +11,9 @@ use std::time::Instant;
 use trellis_types::ConnectionId;
 
 use super::{
-    SessionTable,
+    SessionKind, SessionTable,
     batches::PendingItem,
-    pipeline::{RequestState, SessionKind, SessionState},
+    pipeline::{RequestState, SessionState},
 };
 use crate::{CloseReason, SessionReply};
 

@@ -196,7 +196,7 @@ async fn fetch(local: &LocalQueues, id: &str) -> Result<Option<String>, Problem>
         )
     };
     let result = async {
-        let response = local.node()?.cluster().forward(TOKEN_GROUP, request).await;
+        let response = local.node()?.groups().forward(TOKEN_GROUP, request).await;
         let response = response.map_err(unavailable)?;
         if response.head().status != 200 {
             return Err(unavailable(ForwardError::Unreachable));

@@ -1,5 +1,6 @@
 //! Listing the queues of all groups.
 
+use crate::{QueueFilter, QueueOrder, QueuePage, list_page};
 use trellis_api::{
     Problem, Request,
     fields::check_range,
@@ -7,7 +8,6 @@ use trellis_api::{
     routes,
     tokens::Access,
 };
-use trellis_node::upkeep::{QueueFilter, QueueOrder, QueuePage};
 
 use super::status::add_statuses;
 use crate::{auth::permissions::Permission, context::Context, routing::fan_out::GROUP_TIMEOUT};
@@ -51,7 +51,7 @@ pub(crate) async fn list(
                     .needs_attention
                     .then_some(&retain_needing_attention as &dyn Fn(&mut Vec<QueueSummary>)),
             };
-            let mut page = node.cluster().queues(filter, order, limit);
+            let mut page = list_page(&node, filter, order, limit);
             if !query.needs_attention {
                 add_statuses(&node, &push, &mut page.queues);
             }

@@ -4,6 +4,7 @@ mod change;
 pub(crate) mod consumer;
 pub(crate) mod delete;
 pub(crate) mod list;
+pub(crate) mod page;
 pub(crate) mod preview;
 pub(crate) mod render;
 pub(crate) mod settings;

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use trellis_api::RawRequest;
-use trellis_node::{ClusterHandle, ForwardedRequest};
+use trellis_node::{ForwardedRequest, Groups};
 use trellis_types::GroupId;
 
 use super::link::encode_request;
@@ -18,12 +18,12 @@ pub const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a request without its body to all other groups concurrently. A group that fails or times out yields `None`.
 pub async fn query_other_groups<T: DeserializeOwned>(
-    cluster: &ClusterHandle,
+    groups: &Groups,
     caller: &Caller,
     raw: &RawRequest,
     limit: Duration,
 ) -> Vec<(GroupId, Option<T>)> {
-    let Some((home, table)) = cluster.routing() else {
+    let Some((home, table)) = groups.routing() else {
         return Vec::new();
     };
     let request = &ForwardedRequest {
@@ -34,7 +34,7 @@ pub async fn query_other_groups<T: DeserializeOwned>(
     let others = others.filter(|group| group.number != home && !group.addresses.is_empty());
     let queries = others.map(|group| async move {
         let result = async {
-            let response = cluster.forward(group.number, request.clone()).await.ok()?;
+            let response = groups.forward(group.number, request.clone()).await.ok()?;
             if response.head().status != 200 {
                 return None;
             }

@@ -153,7 +153,7 @@ impl Forwarding<'_> {
     async fn forward(&self, group: GroupId) -> Result<(RawResponse, u64), Problem> {
         let request = link::encode_request(self.caller, self.raw);
         let queue = TubeName::parse(self.queue.as_bytes()).ok();
-        let incoming = match self.local.node()?.cluster().forward(group, request).await {
+        let incoming = match self.local.node()?.groups().forward(group, request).await {
             Ok(incoming) => incoming,
             Err(error) => {
                 // A settlement or a lease may have been lost between the groups (docs/adr/0015).
@@ -220,7 +220,7 @@ impl Forwarding<'_> {
             let release = link::encode_request(&Caller::node(), &release.encode());
             // If this fails, the leases expire. The guard reports an incident, so the expiry does not count as a
             // failure.
-            let _ = self.local.node()?.cluster().forward(group, release).await;
+            let _ = self.local.node()?.groups().forward(group, release).await;
         }
         Err(overload)
     }

@@ -116,7 +116,7 @@ async fn exists_in(call: &AuthorizedRequest<'_>, name: &str, group: GroupId) -> 
         };
     }
     let request = link::encode_request(cx.caller, &RawRequest::get(cx.raw.path()));
-    let response = cx.local.node().ok()?.cluster().forward(group, request);
+    let response = cx.local.node().ok()?.groups().forward(group, request);
     match timeout(GROUP_TIMEOUT, response)
         .await
         .ok()?

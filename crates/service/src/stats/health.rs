@@ -3,10 +3,9 @@
 use std::cell::RefCell;
 
 use trellis_api::{queues::QueueSummary, status::QueueCondition};
-use trellis_node::{
-    Node,
-    upkeep::{QueueFilter, QueueOrder},
-};
+use trellis_node::Node;
+
+use crate::{QueueFilter, QueueOrder, list_page};
 use trellis_push::{OutgoingMode, Push, Schedule};
 use trellis_queue::managed::DocumentKind;
 
@@ -46,7 +45,7 @@ impl QueueHealth {
             visible: None,
             retain: Some(&consume),
         };
-        let totals = node.cluster().queues(filter, QueueOrder::Name, 0).totals;
+        let totals = list_page(&node, filter, QueueOrder::Name, 0).totals;
         let documents = node.data_plane().with_machine(|machine| {
             let documents = machine.documents(DocumentKind::Schedule);
             documents

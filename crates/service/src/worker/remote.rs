@@ -123,7 +123,7 @@ impl RemoteSessions {
     ) -> Result<(), Problem> {
         if !self.has_session(to) {
             let caller = self.caller.get_or_insert_with(|| caller.to_peer()).clone();
-            let opened = local.node()?.cluster().forward_worker(to, caller).await;
+            let opened = local.node()?.groups().forward_worker(to, caller).await;
             let (outgoing, mut incoming) = opened.map_err(|error| forward_problem(to, error))?;
             let sender = self.sender.clone();
             tokio::spawn(async move {

@@ -16,7 +16,7 @@ use trellis_push::{Push, PushMetrics, PushSettings, UrlPolicy};
 use trellis_service::{AccessControl, Authenticator, Caller, QueueService, TokenPolicy};
 use trellis_types::{AllowList, GroupId, Network, TubeName};
 
-use crate::cluster::Cluster;
+use trellis_harness::nodes::Cluster;
 
 const NODE: &str = "node";
 
@@ -46,7 +46,7 @@ impl Group {
             None,
             Default::default(),
         );
-        node.cluster().set_peer_api(Arc::new(service.clone()));
+        node.groups().set_peer_api(Arc::new(service.clone()));
         Self { service, cluster }
     }
 
@@ -58,14 +58,14 @@ impl Group {
             groups[1].cluster.address(NODE),
         );
         groups[0]
-            .run(first.cluster().add_group(&address))
+            .run(first.groups().add_group(&address))
             .expect("a second group");
         groups[0]
-            .run(first.cluster().place_tubes("far*", &[1]))
+            .run(first.groups().place_tubes("far*", &[1]))
             .expect("a placement");
         for group in &groups {
             group.cluster.wait("the routing table", |cluster| {
-                let (_, table) = cluster.node(NODE).cluster().routing()?;
+                let (_, table) = cluster.node(NODE).groups().routing()?;
                 table
                     .put_target(&name("far"))
                     .filter(|owner| *owner == GroupId(1))

@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::{Value, json};
 use trellis_cli::{admin::status::print_result, args::NodeArgs, output::print};
-use trellis_node::upkeep::DRAINED;
+use trellis_node::cluster::DRAINED;
 
 use crate::exit::{Exit, Failure};
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use trellis_cli::output::print;
 use trellis_consensus::{Member, Position};
-use trellis_node::membership::SurveyResponse;
+use trellis_node::cluster::SurveyResponse;
 use trellis_store::{OfflineReplica, OpenError, StoreOptions};
 use trellis_types::NodeId;
 

@@ -20,7 +20,7 @@ use std::{
 use tokio::sync::{Semaphore, mpsc};
 use tracing::{info, warn};
 use trellis_http::{BackupChunks, Backups};
-use trellis_node::{Node, membership::AdminError};
+use trellis_node::{Node, cluster::AdminError};
 use trellis_rpc::ClusterId;
 use trellis_store::{BackupMetadata, RocksStateStore};
 use trellis_types::NodeId;

@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 use trellis_http::AdminActions;
-use trellis_node::{Node, membership::FatalError};
+use trellis_node::{Node, cluster::FatalError};
 use trellis_push::Push;
 use trellis_service::wait_for_sessions;
 use trellis_store::{Quarantine, is_only_voter, rebuild, rebuild_at_next_start};

@@ -4,8 +4,7 @@ use trellis_beanstalk::{FrontendSettings, KeepAlive};
 use trellis_consensus::ConsensusSettings;
 use trellis_node::{
     NodeSettings, ReadConsistency,
-    membership::{MemberSettings, Seed},
-    upkeep::DiskThreshold,
+    cluster::{DiskThreshold, MemberSettings, Seed},
 };
 use trellis_types::limits;
 

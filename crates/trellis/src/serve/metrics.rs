@@ -7,7 +7,7 @@ use std::{
 
 use trellis_beanstalk::ErrorReplies;
 use trellis_http::{Metrics, PeerMetrics, QueueMetrics, TubeMetrics};
-use trellis_node::{Counters, DataPlane, Node, upkeep::Status};
+use trellis_node::{Counters, DataPlane, Node, cluster::Status};
 use trellis_push::Push;
 use trellis_queue::{Machine, ServerView, managed::Totals};
 use trellis_service::QueueHealth;

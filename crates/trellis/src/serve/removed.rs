@@ -1,6 +1,6 @@
 //! Handles the removal of this node from its cluster when `rejoin` is set.
 
-use trellis_node::{Node, membership::FatalError};
+use trellis_node::{Node, cluster::FatalError};
 use trellis_store::rebuild_at_next_start;
 
 use super::signals::{Signals, wait_for_stop_signal};

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use trellis_beanstalk::Frontend;
 use trellis_consensus::BuildError;
 use trellis_http::{AdfSettings, AdminPort, AdminState, ApiPort, ApiSettings, Metrics};
-use trellis_node::{BootError, BootParts, ClusterHandle, Environment, Node, boot_with};
+use trellis_node::{BootError, BootParts, Environment, Node, boot_with};
 use trellis_push::{Push, PushMetrics};
 use trellis_service::QueueService;
 use trellis_store::OpenStore;
@@ -44,7 +44,6 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let node_slot: Arc<OnceLock<Node>> = Arc::default();
-    let cluster_slot: Arc<OnceLock<ClusterHandle>> = Arc::default();
     let (quarantine_sender, quarantine) = watch::channel(None);
     let push: Arc<OnceLock<Push>> = match &api {
         Some(api) => Arc::clone(&api.settings.push),
@@ -83,7 +82,7 @@ pub(super) async fn run(
     };
     let view = AdminState {
         name: settings.name.clone(),
-        cluster: Arc::clone(&cluster_slot),
+        node: Arc::clone(&node_slot),
         quarantine,
         actions: control.clone(),
         backups: Arc::new(backups.clone()),
@@ -180,12 +179,11 @@ pub(super) async fn run(
         trellis_service::Capacity::for_memory(settings.memory_bytes_max),
     );
     tokio::spawn(trellis_sqs::run_move_tasks(service.local().clone()));
-    node.cluster()
+    node.groups()
         .set_peer_api(Arc::new(trellis_sqs::PeerService(service)));
     // Only this function sets the slots, so these calls cannot fail.
     let _ = registry_slot.set(registry);
     let _ = node_slot.set(node.clone());
-    let _ = cluster_slot.set(node.cluster().clone());
     backups.attach(node.clone(), state);
     tokio::spawn(frontend.run(node.clone()));
 

@@ -3,14 +3,12 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use trellis_consensus::Membership;
-use trellis_node::membership::{Disk, Identity};
-use trellis_node::upkeep::DiskSpace;
-use trellis_rpc::ClusterId;
+use trellis_node::cluster::{Disk, DiskSpace, Identity, IdentityChange, IdentityRecord};
 use trellis_store::{
     IdentityError, IdentityStore, ListedMember, LogStore, OpenError, Quarantine, RocksStateStore,
     free_space, write_member_list,
 };
-use trellis_types::{Epoch, NodeId};
+use trellis_types::NodeId;
 
 use crate::exit::{Exit, Failure};
 
@@ -18,56 +16,36 @@ use crate::exit::{Exit, Failure};
 pub(super) struct DiskIdentity(pub(super) IdentityStore);
 
 impl Identity for DiskIdentity {
-    fn node(&self) -> NodeId {
-        self.0.get().node
+    fn get(&self) -> IdentityRecord {
+        let stored = self.0.get();
+        IdentityRecord {
+            node: stored.node,
+            name: stored.name,
+            cluster: stored.cluster,
+            epoch: stored.epoch,
+            former_address: stored.former_address,
+            awaits_initial_members: stored.admits_initial_members,
+            replaced_cluster: stored.replaced_cluster,
+        }
     }
 
-    fn name(&self) -> String {
-        self.0.get().name
-    }
-
-    fn cluster(&self) -> Option<ClusterId> {
-        self.0.get().cluster
-    }
-
-    fn epoch(&self) -> Epoch {
-        self.0.get().epoch
-    }
-
-    fn next_epoch(&self) -> io::Result<Epoch> {
-        self.0.next_epoch()
-    }
-
-    fn bind(&self, cluster: ClusterId) -> io::Result<()> {
-        self.0.bind(cluster).map_err(to_io)
-    }
-
-    fn unbind(&self) -> io::Result<()> {
-        self.0.unbind().map_err(to_io)
-    }
-
-    fn former_address(&self) -> Option<String> {
-        self.0.get().former_address
-    }
-
-    fn set_former_address(&self, address: Option<String>) -> io::Result<()> {
-        self.0.set_former_address(address)
-    }
-
-    fn set_name(&self, name: &str) -> io::Result<()> {
-        self.0.set_name(name)
-    }
-
-    fn awaits_initial_members(&self) -> bool {
-        self.0.get().admits_initial_members
-    }
-
-    fn mark_initial_members_joined(&self) -> io::Result<()> {
-        self.0.stop_admitting_members()
-    }
-
-    fn replaced_cluster(&self) -> Option<ClusterId> {
-        self.0.get().replaced_cluster
+    fn update(&self, change: IdentityChange) -> io::Result<IdentityRecord> {
+        match change {
+            IdentityChange::NextEpoch => {
+                // Return the epoch of this increment, even if another one has followed it.
+                let epoch = self.0.next_epoch()?;
+                return Ok(IdentityRecord {
+                    epoch,
+                    ..self.get()
+                });
+            }
+            IdentityChange::Bind(cluster) => self.0.bind(cluster).map_err(to_io)?,
+            IdentityChange::Unbind => self.0.unbind().map_err(to_io)?,
+            IdentityChange::Name(name) => self.0.set_name(&name)?,
+            IdentityChange::FormerAddress(address) => self.0.set_former_address(address)?,
+            IdentityChange::InitialMembersJoined => self.0.stop_admitting_members()?,
+        }
+        Ok(self.get())
     }
 }
 

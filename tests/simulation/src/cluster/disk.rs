@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
+use trellis_cluster::Disk;
+use trellis_cluster::DiskSpace;
 use trellis_consensus::testing::MemoryLog;
-use trellis_node::membership::Disk;
-use trellis_node::upkeep::DiskSpace;
 
 /// The reported size of the volume.
 const TOTAL_BYTES: u64 = 1 << 40;

@@ -16,6 +16,7 @@ use tokio::{
     time::Instant,
 };
 use trellis_beanstalk::{FrontendSettings, serve_streams};
+use trellis_cluster::{DiskThreshold, MemberSettings, Seed, Status, testing::MemoryIdentity};
 use trellis_consensus::{
     ConsensusSettings,
     testing::{MemoryLog, MemoryState},
@@ -23,8 +24,6 @@ use trellis_consensus::{
 use trellis_http::{ApiSettings, serve_api_streams};
 use trellis_node::{
     BootError, BootParts, Environment, Node, NodeSettings, ServingState, WallClock, boot_with,
-    membership::{MemberSettings, Seed, memory::MemoryIdentity},
-    upkeep::{DiskThreshold, Status},
 };
 use trellis_push::{OutgoingMode, Push, PushMetrics, PushSettings, Transport, UrlPolicy};
 use trellis_service::{AccessControl, QueueService};

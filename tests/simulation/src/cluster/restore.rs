@@ -2,8 +2,8 @@
 
 use std::{io, sync::Arc};
 
+use trellis_cluster::{Identity, IdentityChange, testing::MemoryIdentity};
 use trellis_consensus::{Member, Membership, Position, StateStore, testing::MemoryState};
-use trellis_node::membership::{Identity, memory::MemoryIdentity};
 use trellis_queue::{Change, FEATURE_LEVEL, Machine, MetaRow, Row};
 use trellis_rpc::ClusterId;
 use trellis_types::{NodeId, Timestamp};
@@ -49,7 +49,7 @@ impl World {
         })?;
         machine.discard_history();
         let dir = &mut self.hosts[0].dir;
-        dir.identity = Arc::new(MemoryIdentity::restored(dir.identity.node()));
+        dir.identity = Arc::new(MemoryIdentity::restored(dir.identity.get().node));
         let index = loaded.applied.map_or(0, |applied| applied.index) + 1;
         self.install_state(1, index, &machine, &backup)?;
         Ok(true)
@@ -81,7 +81,7 @@ impl World {
             index,
         };
         let members = hosts.iter().map(|host| Member {
-            id: host.dir.identity.node(),
+            id: host.dir.identity.get().node,
             name: host.name.clone(),
             address: address(&host.name),
         });
@@ -100,7 +100,8 @@ impl World {
                 changes.push(Change::Row(row.key()));
             }
             let dir = &host.dir;
-            dir.identity.bind(ClusterId(index.into()))?;
+            dir.identity
+                .update(IdentityChange::Bind(ClusterId(index.into())))?;
             dir.state.log_flushed(index);
             dir.state
                 .record(position, Some(&membership), machine, changes)?;

@@ -13,14 +13,15 @@ const LAYERS: &[(&str, u8)] = &[
     ("api", 2),
     ("consensus", 3),
     ("cli", 3),
-    ("node", 4),
+    ("cluster", 4),
     ("store", 4),
-    ("push", 5),
-    ("service", 6),
-    ("beanstalk", 7),
-    ("sqs", 7),
-    ("http", 8),
-    ("trellis", 9),
+    ("node", 5),
+    ("push", 6),
+    ("service", 7),
+    ("beanstalk", 8),
+    ("sqs", 8),
+    ("http", 9),
+    ("trellis", 10),
 ];
 
 /// The crates that must not use tasks, clocks, randomness or I/O.
@@ -86,7 +87,10 @@ const RESTRICTIONS: &[Restriction] = &[
         paths: &[
             "crates/rpc/",
             "crates/consensus/",
+            "crates/cluster/",
             "crates/node/",
+            // The in-memory network returns the status codes of gRPC.
+            "tests/harness/src/fake_peers.rs",
             // The benchmark compares Trellis with etcd, whose API is gRPC.
             "tests/bench/src/drive/etcd.rs",
         ],
@@ -230,9 +234,9 @@ mod tests {
 
         let same_layer = manifest("[dependencies]\ntrellis-store.workspace = true\n");
         assert_eq!(
-            findings("crates/node/Cargo.toml", &same_layer).len(),
+            findings("crates/cluster/Cargo.toml", &same_layer).len(),
             1,
-            "node and store share a layer"
+            "cluster and store share a layer"
         );
 
         let higher_layer = manifest("[dev-dependencies]\ntrellis-node.workspace = true\n");

@@ -6,10 +6,9 @@
 //!
 //! Lock order: the pool, then the sessions of a link.
 
-use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::BoxStream};
-use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::{
     sync::mpsc,
@@ -20,10 +19,14 @@ use trellis_queue::GroupEntry;
 use trellis_rpc::pb;
 use trellis_types::GroupId;
 
-use super::{codec, forward::rotated_addresses, session::EventCallback};
+use super::{
+    codec,
+    forward::rotated_addresses,
+    pool::{Link, SessionCallbacks},
+};
 use crate::{
-    CloseReason, DataPlane, PeerCalls,
-    groups::{GroupEvent, GroupRequest, GroupSessionEnd},
+    DataPlane, PeerCalls,
+    router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd},
 };
 
 /// How long a node may take to accept a stream.
@@ -34,31 +37,6 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A batch is sent once it has reached this size. A single message may be larger.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
-
-#[derive(Default)]
-pub(crate) struct LinkPool(Mutex<LinkPoolState>);
-
-#[derive(Default)]
-struct LinkPoolState {
-    /// The open links, by node address.
-    links: HashMap<String, Arc<Link>>,
-    /// For each group, an offset into its addresses. It is incremented when a node is lost or drains, so that the next
-    /// session uses another one.
-    rotations: HashMap<GroupId, usize>,
-}
-
-struct Link {
-    requests: mpsc::UnboundedSender<pb::LinkRequest>,
-    /// `None` once the link has closed.
-    sessions: Mutex<Option<SessionCallbacks>>,
-}
-
-#[derive(Default)]
-struct SessionCallbacks {
-    last_id: u64,
-    /// The event callback of each session, by its ID on this link.
-    by_id: HashMap<u64, EventCallback>,
-}
 
 /// A handle to a session in another group. Dropping it ends the session; requests already sent are still
 /// executed.
@@ -162,62 +140,6 @@ fn try_open(
     };
     tokio::spawn(task.run(peers, queued));
     Some(RemoteSession::new(link, session))
-}
-
-impl Link {
-    fn new(
-        sessions: Option<SessionCallbacks>,
-    ) -> (Arc<Self>, mpsc::UnboundedReceiver<pb::LinkRequest>) {
-        let (requests, queued) = mpsc::unbounded_channel();
-        let sessions = Mutex::new(sessions);
-        (Arc::new(Self { requests, sessions }), queued)
-    }
-
-    fn add_session(&self, on_event: &EventCallback) -> Option<u64> {
-        let mut sessions = self.sessions.lock();
-        let sessions = sessions.as_mut()?;
-        sessions.last_id += 1;
-        sessions.by_id.insert(sessions.last_id, on_event.clone());
-        Some(sessions.last_id)
-    }
-
-    /// Closes the link if it has no sessions, and returns whether it is closed.
-    fn close_if_idle(&self) -> bool {
-        let mut sessions = self.sessions.lock();
-        let is_idle = sessions
-            .as_ref()
-            .is_none_or(|sessions| sessions.by_id.is_empty());
-        if is_idle {
-            *sessions = None;
-        }
-        is_idle
-    }
-
-    /// Delivers events to their sessions. Returns whether the remote node closed one with `Drained`, which means that
-    /// new sessions should use another node.
-    fn dispatch(&self, batch: pb::LinkEventBatch) -> bool {
-        let mut sessions = self.sessions.lock();
-        let Some(sessions) = &mut *sessions else {
-            return false;
-        };
-        let mut is_draining = false;
-        for pb::LinkEvent { session, event } in batch.events {
-            let event = event.and_then(codec::decode_group_event);
-            let event = event.unwrap_or(GroupEvent::Ended(GroupSessionEnd::Lost));
-            is_draining |= matches!(
-                event,
-                GroupEvent::Ended(GroupSessionEnd::Closed(CloseReason::Drained))
-            );
-            let on_event = match event {
-                GroupEvent::Ended(_) => sessions.by_id.remove(&session),
-                _ => sessions.by_id.get(&session).cloned(),
-            };
-            if let Some(on_event) = on_event {
-                on_event(event);
-            }
-        }
-        is_draining
-    }
 }
 
 /// The task that drives a link's stream.

@@ -2,42 +2,37 @@
 //! them itself, so nothing is forwarded twice. See ADR 0014.
 
 use std::{
-    collections::HashMap,
     error::Error,
     future::ready,
     iter,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
 use futures::{
     StreamExt,
-    future::BoxFuture,
     stream::{self, BoxStream},
 };
-use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, mpsc},
     time::timeout,
 };
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Code, ConnectError, Status, Streaming};
+use trellis_cluster::DataPlaneControl;
 use trellis_queue::{GroupEntry, RoutingTable};
-pub use trellis_rpc::pb::{
-    ForwardedCaller, ForwardedChunk, ForwardedRequest, GrantedLeases, HttpHeader, WorkerDownstream,
-    WorkerUpstream,
-};
 use trellis_rpc::{
-    ChannelKind, GRPC_MESSAGE_BYTES_MAX, PeerChannel, pb::link_client::LinkClient,
+    ChannelKind, GRPC_MESSAGE_BYTES_MAX, PeerChannel,
+    pb::{
+        ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream, WorkerUpstream,
+        link_client::LinkClient,
+    },
     responder_cluster,
 };
 use trellis_types::{GroupId, NodeId};
 
-use crate::{ClusterHandle, membership::ClusterContext};
+use crate::groups::{Groups, PeerApi};
 
 /// The timeout for the start of a response. It exceeds the longest wait that a request can ask for.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -63,20 +58,6 @@ const FROM_WORKER_BYTES: usize = 4 * 1024 * 1024;
 /// memory budget covers it.
 const TO_WORKER_FRAMES: usize = 1;
 
-/// Handles the HTTP API traffic that nodes of other groups forward to this node.
-pub trait PeerApi: Send + Sync + 'static {
-    /// Handles a request. Dropping the future cancels it.
-    fn serve_request(&self, request: ForwardedRequest) -> BoxFuture<'static, ForwardedChunk>;
-
-    /// Serves a worker until either direction of its stream closes.
-    fn serve_forwarded_worker(
-        &self,
-        caller: ForwardedCaller,
-        from_worker: BoxStream<'static, WorkerUpstream>,
-        to_worker: mpsc::Sender<WorkerDownstream>,
-    ) -> BoxFuture<'static, ()>;
-}
-
 /// The sending and receiving halves of a worker's stream to another group.
 pub type RemoteWorker = (
     mpsc::Sender<WorkerUpstream>,
@@ -97,32 +78,17 @@ pub enum ForwardError {
     OutcomeUnknown,
 }
 
-/// A node's state for sending and receiving forwarded requests.
-#[derive(Default)]
-pub(crate) struct Forwarding {
-    api: OnceLock<Arc<dyn PeerApi>>,
-    /// Connections to nodes of other groups, by address. They are separate from those that carry group sessions.
-    channels: Mutex<HashMap<String, PeerChannel>>,
-    /// Incremented when a node does not respond, so that the next request starts with another node.
-    rotation: AtomicUsize,
-}
-
 /// A response from another group. A large body may still be in transit.
 pub struct ForwardedResponse {
     head: ForwardedChunk,
     rest: Streaming<ForwardedChunk>,
 }
 
-impl ClusterHandle {
-    /// Returns this node's group and the routing table, or `None` if the cluster is not sharded.
-    pub fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
-        self.0.data_plane.get()?.routing()
-    }
-
+impl Groups {
     /// Registers the API that handles requests forwarded by other groups.
     pub fn set_peer_api(&self, api: Arc<dyn PeerApi>) {
         // This is called only once, when the node starts.
-        let _ = self.0.forwarding.api.set(api);
+        let _ = self.forwarding.api.set(api);
     }
 
     /// Forwards an HTTP API request to another group. It tries the group's nodes in turn, but does not repeat a write
@@ -132,14 +98,14 @@ impl ClusterHandle {
         to: GroupId,
         request: ForwardedRequest,
     ) -> Result<ForwardedResponse, ForwardError> {
-        let context = &self.0;
         let routing = self.routing().ok_or(ForwardError::Unreachable)?;
         let group = routing.1.group(to).ok_or(ForwardError::Unreachable)?;
-        let rotation = &context.forwarding.rotation;
+        let rotation = &self.forwarding.rotation;
         let is_read_only = matches!(&*request.method, "GET" | "HEAD");
         let mut last_error = ForwardError::Unreachable;
-        for address in rotated_addresses(context.id(), group, rotation.load(Ordering::Relaxed)) {
-            match send_request(context, &routing.1, address, request.clone()).await {
+        for address in rotated_addresses(self.context.id(), group, rotation.load(Ordering::Relaxed))
+        {
+            match send_request(self, &routing.1, address, request.clone()).await {
                 Ok(response) if !response.head.not_serving => return Ok(response),
                 Ok(_) => {}
                 Err(status) if is_unsupported(&status) => last_error = ForwardError::Unsupported,
@@ -160,12 +126,12 @@ impl ClusterHandle {
         group: GroupId,
         caller: ForwardedCaller,
     ) -> Result<RemoteWorker, ForwardError> {
-        let context = &self.0;
         let routing = self.routing().ok_or(ForwardError::Unreachable)?;
         let group = routing.1.group(group).ok_or(ForwardError::Unreachable)?;
-        let rotation = &context.forwarding.rotation;
+        let rotation = &self.forwarding.rotation;
         let mut last_error = ForwardError::Unreachable;
-        for address in rotated_addresses(context.id(), group, rotation.load(Ordering::Relaxed)) {
+        for address in rotated_addresses(self.context.id(), group, rotation.load(Ordering::Relaxed))
+        {
             let (from_worker, frames) = mpsc::channel(FROM_WORKER_FRAMES);
             let first = WorkerUpstream {
                 caller: Some(caller.clone()),
@@ -173,7 +139,7 @@ impl ClusterHandle {
             };
             let frames = stream::iter([first]).chain(ReceiverStream::new(frames));
             let opened = async {
-                let mut client = forwarding_client(context, &routing.1, address)?;
+                let mut client = forwarding_client(self, &routing.1, address)?;
                 client.work(frames).await
             };
             match timeout(WORKER_OPEN_TIMEOUT, opened).await {
@@ -212,12 +178,12 @@ pub(super) fn rotated_addresses(
 }
 
 async fn send_request(
-    context: &ClusterContext,
+    groups: &Groups,
     table: &RoutingTable,
     address: &str,
     request: ForwardedRequest,
 ) -> Result<ForwardedResponse, Status> {
-    let mut client = forwarding_client(context, table, address)?;
+    let mut client = forwarding_client(groups, table, address)?;
     let response = async {
         let mut rest = client.pass(request).await?.into_inner();
         let head = rest.message().await?;
@@ -229,11 +195,11 @@ async fn send_request(
 }
 
 pub(crate) fn forwarding_client(
-    context: &ClusterContext,
+    groups: &Groups,
     table: &RoutingTable,
     address: &str,
 ) -> Result<LinkClient<PeerChannel>, Status> {
-    let client = LinkClient::new(peer_channel(context, table, address)?);
+    let client = LinkClient::new(peer_channel(groups, table, address)?);
     Ok(client
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
@@ -241,21 +207,22 @@ pub(crate) fn forwarding_client(
 
 /// Returns the connection to a node of another group, creating it if necessary.
 fn peer_channel(
-    context: &ClusterContext,
+    groups: &Groups,
     table: &RoutingTable,
     address: &str,
 ) -> Result<PeerChannel, Status> {
-    let mut channels = context.forwarding.channels.lock();
+    let mut channels = groups.forwarding.channels.lock();
     if let Some(channel) = channels.get(address) {
         return Ok(channel.clone());
     }
-    let created = context
+    let created = groups
+        .context
         .peers
         .channel(NodeId::default(), address, ChannelKind::Clients)?;
     // Drop the connections to nodes that have left the routing table.
     let is_listed = |address: &String| {
-        let mut groups = table.groups.iter();
-        groups.any(|group| group.addresses.contains(address))
+        let mut entries = table.groups.iter();
+        entries.any(|group| group.addresses.contains(address))
     };
     channels.retain(|address, _| is_listed(address));
     channels.insert(address.to_owned(), created.clone());
@@ -308,14 +275,11 @@ impl ForwardedResponse {
 
 /// Handles a request forwarded by a node of another group. Processing is canceled if that node drops the call.
 pub(super) async fn serve_request(
-    context: &ClusterContext,
+    groups: &Groups,
     request: ForwardedRequest,
 ) -> Result<BoxStream<'static, Result<ForwardedChunk, Status>>, Status> {
-    let response = api(context)?.serve_request(request).await;
-    let routing = context
-        .data_plane
-        .get()
-        .and_then(|data_plane| data_plane.routing());
+    let response = api(groups)?.serve_request(request).await;
+    let routing = groups.routing();
     let routing_version = routing.map_or(0, |(_, table)| table.version);
     let chunks = chunks(ForwardedChunk {
         routing_version,
@@ -326,20 +290,19 @@ pub(super) async fn serve_request(
 
 /// Returns the API for forwarded requests. A node that is not serving clients refuses at once, so that the sender tries
 /// another one.
-fn api(context: &ClusterContext) -> Result<&Arc<dyn PeerApi>, Status> {
-    let data_plane = context.data_plane.get();
-    let is_open = data_plane.is_some_and(|data_plane| data_plane.incarnation().is_some());
-    let api = context.forwarding.api.get().filter(|_| is_open);
+fn api(groups: &Groups) -> Result<&Arc<dyn PeerApi>, Status> {
+    let is_open = groups.data_plane.incarnation().is_some();
+    let api = groups.forwarding.api.get().filter(|_| is_open);
     api.ok_or_else(|| Status::unavailable("this node is not serving requests"))
 }
 
 /// Serves a worker that is connected to a node of another group.
 pub(super) async fn serve_worker(
-    context: &ClusterContext,
+    groups: &Groups,
     mut from_worker: Streaming<WorkerUpstream>,
 ) -> Result<BoxStream<'static, Result<WorkerDownstream, Status>>, Status> {
-    let api = api(context)?;
-    if *context.draining.borrow() {
+    let api = api(groups)?;
+    if groups.context.is_draining() {
         return Err(Status::unavailable("this node is draining"));
     }
     let first = timeout(WORKER_OPEN_TIMEOUT, from_worker.message()).await;

@@ -1,7 +1,5 @@
 //! The gRPC service that nodes of other groups call. It checks the caller and dispatches the request.
 
-use std::sync::Arc;
-
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 use trellis_rpc::{
@@ -9,16 +7,15 @@ use trellis_rpc::{
     sender_cluster,
 };
 
-use super::forward;
-use crate::{
-    groups::{
-        admin::{route_change, split_cluster_id, with_machine},
-        rollout,
-    },
-    membership::ClusterContext,
+use super::{forward, server::serve};
+use crate::groups::{
+    Groups,
+    admin::route_change,
+    rollout,
+    table::{split_cluster_id, with_machine},
 };
 
-pub(crate) struct LinkService(pub(crate) Arc<ClusterContext>);
+pub(crate) struct LinkService(pub(crate) Groups);
 
 impl LinkService {
     /// Accepts callers from this cluster and from the groups in the routing table. With `may_be_new`, a cluster without
@@ -26,8 +23,8 @@ impl LinkService {
     fn check_caller(&self, metadata: &MetadataMap, may_be_new: bool) -> Result<(), Status> {
         let theirs = sender_cluster(metadata);
         let is_known = theirs.is_some_and(|theirs| {
-            self.0.cluster() == Some(theirs)
-                || with_machine(&self.0, |machine| {
+            self.0.context.cluster() == Some(theirs)
+                || with_machine(&self.0.context, |machine| {
                     machine.routing().is_some_and(|table| {
                         let mut groups = table.groups.iter();
                         groups.any(|group| group.cluster_id == split_cluster_id(theirs))
@@ -37,7 +34,8 @@ impl LinkService {
         });
         let is_new = || {
             may_be_new
-                && with_machine(&self.0, |machine| machine.routing().is_none()).unwrap_or(false)
+                && with_machine(&self.0.context, |machine| machine.routing().is_none())
+                    .unwrap_or(false)
         };
         match is_known || is_new() {
             true => Ok(()),
@@ -59,12 +57,7 @@ impl Link for LinkService {
         request: Request<Streaming<pb::LinkRequestBatch>>,
     ) -> Result<Response<Self::SessionsStream>, Status> {
         self.check_caller(request.metadata(), false)?;
-        let data_plane = self.0.data_plane.get();
-        let data_plane =
-            data_plane.ok_or_else(|| Status::unavailable("this node is still starting"))?;
-        data_plane
-            .serve_sessions(request.into_inner())
-            .map(Response::new)
+        serve(&self.0.data_plane, request.into_inner()).map(Response::new)
     }
 
     async fn probe(
@@ -72,12 +65,7 @@ impl Link for LinkService {
         request: Request<pb::ProbeRequest>,
     ) -> Result<Response<pb::ProbeReply>, Status> {
         self.check_caller(request.metadata(), false)?;
-        let reply = self
-            .0
-            .data_plane
-            .get()
-            .map(|data_plane| data_plane.probe_reply());
-        Ok(Response::new(reply.unwrap_or_default()))
+        Ok(Response::new(self.0.data_plane.probe_reply()))
     }
 
     async fn adopt(
@@ -85,7 +73,7 @@ impl Link for LinkService {
         request: Request<pb::AdoptRequest>,
     ) -> Result<Response<pb::AdoptReply>, Status> {
         self.check_caller(request.metadata(), true)?;
-        rollout::serve_adopt(&self.0, request.into_inner())
+        rollout::serve_adopt(&self.0.context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -95,7 +83,7 @@ impl Link for LinkService {
         request: Request<pb::GroupChangeRequest>,
     ) -> Result<Response<pb::ChangeReply>, Status> {
         self.check_caller(request.metadata(), false)?;
-        route_change(&self.0, request.into_inner())
+        route_change(&self.0.context, request.into_inner())
             .await
             .map(Response::new)
     }

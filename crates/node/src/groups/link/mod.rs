@@ -7,6 +7,8 @@
 pub(super) mod client;
 mod codec;
 pub(super) mod forward;
-pub(super) mod grpc;
-pub(super) mod server;
+pub(crate) mod grpc;
+pub(super) mod peer_api;
+pub(super) mod pool;
+mod server;
 pub(super) mod session;

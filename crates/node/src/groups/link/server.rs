@@ -18,14 +18,10 @@ use tonic::{Status, Streaming};
 use trellis_consensus::blocking;
 use trellis_rpc::pb;
 
-use super::{
-    client::BATCH_BYTES,
-    codec,
-    session::{EventCallback, GroupSession},
-};
+use super::{client::BATCH_BYTES, codec, session::GroupSession};
 use crate::{
     CloseReason, DataPlane, SessionReply,
-    groups::{GroupEvent, GroupRequest, GroupSessionEnd},
+    router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd},
     session::{Phase, SessionTable},
 };
 

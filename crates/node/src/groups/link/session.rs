@@ -10,18 +10,17 @@ use std::{
 };
 
 use tokio::task::AbortHandle;
+use trellis_consensus::time;
 use trellis_queue::Machine;
 use trellis_types::{SessionId, Timestamp, TubeName};
 
 use crate::{
-    CloseReason, DataPlane, OpenSessionError, ReplyQueue, ReplySink, Session, SessionReply,
-    data_plane::NodeContext,
-    groups::{GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
+    CloseReason, DataPlane, OpenSessionError, ReplySink, Session, SessionReply,
+    context::NodeContext,
+    reply_queue::ReplyQueue,
+    router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
     session::{Phase, SessionKind},
 };
-
-/// Receives the events of a group session, in order. It must not block.
-pub(crate) type EventCallback = Arc<dyn Fn(GroupEvent) + Send + Sync>;
 
 pub(crate) struct GroupSession {
     session: Session,
@@ -50,11 +49,7 @@ impl GroupSession {
             address,
             on_event: on_event.clone(),
         });
-        let reply_queue = ReplyQueue::new(sink);
-        let id = data_plane
-            .0
-            .with_sessions(|sessions| sessions.open_session(kind, reply_queue.clone()))?;
-        let mut session = Session::new(id, reply_queue, data_plane.0.clone());
+        let mut session = Session::open(&data_plane.0, kind, sink)?;
         session.drop_is_disconnect = false;
         Ok(Self {
             session,
@@ -77,7 +72,7 @@ impl GroupSession {
         match request {
             GroupRequest::Requests(mut requests) => self.session.submit(&mut requests),
             GroupRequest::EndWait => {
-                let (id, now) = (self.session.id(), crate::now());
+                let (id, now) = (self.session.id(), time::now());
                 self.data_plane
                     .0
                     .with_sessions(|sessions| sessions.cancel_wait(id, now));

@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 use bytes::Bytes;
 use trellis_types::IncarnationId;
 
-use super::ProposalBatcher;
+use crate::leader::ProposalBatcher;
 
 /// A public wrapper that the model checker can clone and hash.
 #[derive(Clone, Debug, Default)]

@@ -2,7 +2,7 @@
 
 use trellis_types::{IncarnationId, Timestamp};
 
-use super::DeliveryLeases;
+use crate::leader::DeliveryLeases;
 
 /// A public wrapper that the model checker can clone and hash. Each method delegates to the one of the same name.
 #[derive(Clone, Debug, Default, Hash)]

@@ -10,14 +10,14 @@ use trellis_types::{Seconds, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
 use super::{
-    DriveContext, DriveOutcome, RequestState, SessionKind, SessionState, Undo,
-    commands::SlotAction, drain::takes_jobs,
+    DriveContext, DriveOutcome, RequestState, SessionState, Undo, commands::SlotAction,
+    drain::takes_jobs,
 };
 use crate::{
     CloseReason, Counters, SessionReply, SessionRequest, TubeRefChange,
     request::RequestStats,
     session::{
-        Outbound, PendingRead, ReadQuery,
+        Outbound, PendingRead, ReadQuery, SessionKind,
         batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
         tube_refs::TubeRefKind,
     },

@@ -20,6 +20,7 @@ mod commands;
 mod drain;
 mod drive;
 mod kick;
+mod kick_progress;
 #[cfg(feature = "model")]
 mod model;
 mod undelivered;
@@ -34,17 +35,17 @@ use std::{
 use trellis_types::{ConnectionId, JobId, Seconds, SessionId, TubeName};
 use trellis_wire::beanstalk::Request;
 
+use self::kick_progress::KickProgress;
 use super::{
-    Outbound, PendingRead,
+    DeliveryLease, Outbound, PendingRead,
     batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
-    delivery_lease::DeliveryLease,
     tube_refs::TubeRefKind,
 };
 use crate::{
-    CloseReason, Counters, ReplyQueue, SessionReply, SessionRequest,
+    CloseReason, Counters, SessionReply, SessionRequest, reply_queue::ReplyQueue,
     spare_capacity::SpareCapacity as _,
 };
-use kick::KickProgress;
+
 pub(crate) use undelivered::RevokeOutcome;
 
 /// One session of this node, and its unanswered requests. See design 5 and 6.

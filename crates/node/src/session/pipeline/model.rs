@@ -12,7 +12,8 @@ use trellis_consensus::PinnedBody;
 
 use super::{RequestState, SessionState, Slot};
 use crate::{
-    ReplyQueue, SessionReply, SessionRequest,
+    SessionReply, SessionRequest,
+    reply_queue::ReplyQueue,
     session::{batches::BatchQueue, model::summarize_reply},
 };
 

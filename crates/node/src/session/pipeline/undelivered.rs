@@ -13,10 +13,7 @@ use trellis_wire::beanstalk::Request;
 use super::{RequestState, SessionState};
 use crate::{
     SessionReply, SessionRequest,
-    session::{
-        Outbound,
-        delivery_lease::{DeliveryLease, DeliveryState},
-    },
+    session::{DeliveryLease, Outbound, delivery_lease::DeliveryState},
 };
 
 /// What a session must do after one of its reservations was revoked or taken over.

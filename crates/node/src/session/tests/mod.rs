@@ -25,8 +25,10 @@ use trellis_types::{
 };
 use trellis_wire::beanstalk::{ProtocolError, Request};
 
-use super::{AppliedEntry, PendingRead, ReadQuery, SessionTable};
-use crate::{Budget, CloseReason, ReplyQueue, ReplySink, SessionReply, SessionRequest};
+use super::{AppliedEntry, PendingRead, ReadQuery, SessionKind, SessionTable};
+use crate::{
+    CloseReason, ReplySink, SessionReply, SessionRequest, budget::Budget, reply_queue::ReplyQueue,
+};
 
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -148,7 +150,7 @@ impl SessionFixture {
         let reply_queue = ReplyQueue::new(Arc::new(RecordingSink(received.clone())));
         let id = self
             .table
-            .open_beanstalk_session(reply_queue.clone())
+            .open_session(SessionKind::Beanstalk, reply_queue.clone())
             .expect("a session");
         Client {
             id,

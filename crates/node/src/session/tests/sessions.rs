@@ -4,7 +4,7 @@ use trellis_queue::LeaderCommand;
 use trellis_types::{JobId, Priority, Seconds, limits};
 
 use super::*;
-use crate::{OpenSessionError, session::Phase};
+use crate::session::{OpenSessionError, Phase, SessionKind};
 
 #[test]
 fn a_put_is_answered_only_after_the_local_apply() {
@@ -332,12 +332,16 @@ fn new_sessions_are_refused_at_the_limit_and_while_fenced() {
     }
     let reply_queue = fixture.new_reply_queue();
     assert_eq!(
-        fixture.table.open_beanstalk_session(reply_queue.clone()),
+        fixture
+            .table
+            .open_session(SessionKind::Beanstalk, reply_queue.clone()),
         Err(OpenSessionError::TooManySessions)
     );
     fixture.table.fence(CloseReason::Fenced);
     assert_eq!(
-        fixture.table.open_beanstalk_session(reply_queue),
+        fixture
+            .table
+            .open_session(SessionKind::Beanstalk, reply_queue),
         Err(OpenSessionError::NotServing)
     );
 }

@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 
-use trellis_node::membership::Identity as _;
+use trellis_cluster::Identity as _;
 
 use super::{
     super::{
@@ -161,6 +161,6 @@ impl World {
     /// Returns whether a restored cluster still lacks members. Until it has them, one disk may be its majority, and a
     /// copy of an empty node is as valid as the original.
     pub(super) fn awaits_initial_members(&self) -> bool {
-        self.hosts[0].dir.identity.awaits_initial_members()
+        self.hosts[0].dir.identity.get().awaits_initial_members
     }
 }

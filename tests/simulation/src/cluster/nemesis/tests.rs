@@ -6,7 +6,7 @@ use trellis_checker::{
     history::{Header, Requirements, TimeBounds, VERSION},
     workload::Profile,
 };
-use trellis_node::membership::Identity as _;
+use trellis_cluster::Identity as _;
 
 use super::{
     super::{active_fault::Undo, clients::client_context, fault::Fault, net::Net, world::World},
@@ -109,7 +109,12 @@ fn empty_nodes_join_a_restored_cluster_whose_first_node_was_unreachable() {
         world.restore().expect("a restore")
     }));
     // Simulate two nodes that had bound themselves to the cluster but were not admitted yet.
-    let cluster = world.hosts[0].dir.identity.cluster().expect("a cluster");
+    let cluster = world.hosts[0]
+        .dir
+        .identity
+        .get()
+        .cluster
+        .expect("a cluster");
     for index in [1, 2] {
         world.hosts[index]
             .dir

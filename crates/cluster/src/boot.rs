@@ -1,0 +1,166 @@
+//! Creates a node's [`ClusterContext`], and spawns the membership and maintenance tasks.
+
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, AtomicU64},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tracing::{error, info};
+use trellis_consensus::{Consensus, blocking, time};
+use trellis_rpc::{BootId, ClusterId, Identity as PeerIdentity, Network, Peers, SharedIdentity};
+
+use crate::{
+    BootError, ClusterContext, ClusterHandle, DataPlaneControl, Disk, Identity, IdentityChange,
+    MemberSettings,
+    bootstrap::{plan::BootstrapConfig, replacement::await_initial_members},
+    context::format_cluster_id,
+    fast_election::watch_leader,
+    health::{member_table::MemberTable, reports::report_periodically},
+    lifecycle::Stage,
+    maintenance::task::run_maintenance,
+    membership::{probe::probe_unreachable_members, reconcile::reconcile_membership},
+    startup::{
+        duplicate::watch_duplicates,
+        missing::contact_missing_members,
+        task::{start_participating, watch_feature_level, watch_for_removal},
+    },
+    upgrade::tracker::UpgradeTracker,
+};
+
+/// Checks the settings against the data directory, and creates the state that the membership tasks share.
+pub async fn create_context(
+    identity: Arc<dyn Identity>,
+    disk: Arc<dyn Disk>,
+    settings: &MemberSettings,
+    version: String,
+    network: Arc<dyn Network>,
+) -> Result<Arc<ClusterContext>, BootError> {
+    settings.validate()?;
+    let cluster = identity.get().cluster.unwrap_or(ClusterId::NONE);
+    let (configured, stored) = (settings.name.clone(), identity.get().name);
+    if stored.is_empty() {
+        let (identity, name) = (identity.clone(), configured.clone());
+        blocking(move || identity.update(IdentityChange::Name(name)))
+            .await
+            .map_err(BootError::Identity)?;
+    } else if stored != configured {
+        return Err(BootError::NameMismatch { configured, stored });
+    }
+    let node = identity.get().node;
+    let cluster_text = format_cluster_id(identity.get().cluster);
+    info!(%node, name = settings.name, cluster = cluster_text, "node");
+    let quarantined = disk.quarantine_reason();
+    if let Some(reason) = &quarantined {
+        error!(
+            why = reason,
+            "this node is quarantined: it cannot serve clients or become leader until `trellis rebuild` has \
+             replaced its state (docs/errors/quarantined.md)"
+        );
+    }
+    let now = time::now();
+    let peer_identity = PeerIdentity { cluster, node };
+    let boot_id = BootId(rand::random_range(1..=u64::MAX));
+    Ok(Arc::new(ClusterContext {
+        claims_id: AtomicBool::new(false),
+        participating_since: OnceLock::new(),
+        duplicate_tracker: Mutex::default(),
+        verifying: Mutex::default(),
+        peers: Peers::with_network(
+            SharedIdentity::with_boot_id(peer_identity, boot_id),
+            network,
+        ),
+        bootstrap: BootstrapConfig {
+            id: node,
+            name: settings.name.clone(),
+            initial_members: settings.initial_members.clone(),
+            join: settings.join.clone(),
+        },
+        address: settings.address.clone(),
+        version,
+        identity,
+        consensus: OnceLock::new(),
+        data_plane: OnceLock::new(),
+        disk,
+        disk_threshold: settings.disk_threshold,
+        jobs_max: settings.jobs_max,
+        member_table: MemberTable::default(),
+        applied_info: Arc::default(),
+        digest_mismatches: AtomicU64::new(0),
+        divergence: Mutex::default(),
+        quarantine_reason: quarantined.map_or_else(OnceLock::new, OnceLock::from),
+        unresolved_divergence: Mutex::new(None),
+        expected_elsewhere: OnceLock::new(),
+        replaced_by: OnceLock::new(),
+        fork_warning: Mutex::new(None),
+        bind_lock: tokio::sync::Mutex::new(()),
+        bound_or_invited: Notify::new(),
+        invited_via: Mutex::new(Vec::new()),
+        stage: watch::Sender::new(Stage::Bootstrapping("starting".to_owned())),
+        draining: watch::Sender::new(false),
+        drain_progress: Mutex::default(),
+        has_participated: AtomicBool::new(false),
+        stalled: AtomicBool::new(false),
+        member_probes: Mutex::default(),
+        waiting_learners: Mutex::new(Vec::new()),
+        upgrade: UpgradeTracker::default(),
+        change_lock: tokio::sync::Mutex::new(()),
+
+        low_disk_voters: Mutex::default(),
+        last_report_ack: Mutex::default(),
+        excluded: AtomicBool::new(false),
+        stage_logged_at: Mutex::new(now),
+        started_at: now,
+        last_heartbeat: Mutex::new(now),
+    }))
+}
+
+/// Spawns `peer_server` and the membership and maintenance tasks. Once the node participates in its cluster,
+/// `start_data_plane` is called, and `member_task` runs alongside the other tasks of a member.
+pub fn start_tasks(
+    context: Arc<ClusterContext>,
+    consensus: Consensus,
+    data_plane: Arc<dyn DataPlaneControl>,
+    peer_server: impl Future<Output = Result<(), tonic::transport::Error>> + Send + 'static,
+    start_data_plane: impl FnOnce() + Send + 'static,
+    member_task: impl Future<Output = ()> + Send + 'static,
+) -> ClusterHandle {
+    // Both cells are set only here. While they are empty, requests fail with an error that says that the node is
+    // starting.
+    let _ = context.consensus.set(consensus.clone());
+    let _ = context.data_plane.set(data_plane);
+    if context.quarantine_reason.get().is_some() {
+        context.enforce_quarantine();
+    }
+
+    tokio::spawn(async move {
+        if let Err(error) = peer_server.await {
+            error!(%error, "the peer listener has failed");
+        }
+    });
+    tokio::spawn(run_maintenance(context.clone(), consensus.clone()));
+    tokio::spawn(probe_unreachable_members(context.clone()));
+    tokio::spawn({
+        let context = context.clone();
+        async move {
+            if let Err(reason) = start_participating(context.clone(), consensus.clone()).await {
+                context.stop(reason);
+                return;
+            }
+            start_data_plane();
+            tokio::join!(
+                report_periodically(context.clone(), consensus.clone()),
+                reconcile_membership(context.clone(), consensus.clone()),
+                watch_leader(context.clone(), consensus.clone()),
+                watch_feature_level(context.clone(), consensus.clone()),
+                watch_duplicates(context.clone()),
+                contact_missing_members(context.clone()),
+                await_initial_members(context.clone()),
+                member_task,
+                watch_for_removal(context, consensus),
+            );
+        }
+    });
+    ClusterHandle(context)
+}

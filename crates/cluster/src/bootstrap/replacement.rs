@@ -1,0 +1,136 @@
+//! Handles a *replacement cluster*: one that a restore from a backup, or a recovery from one surviving node, has
+//! created in place of an old cluster.
+//!
+//! The replacement has a new cluster ID and starts with a single node. That node lists the other initial members as
+//! *awaited* in its hello responses, so they join without an invitation when they start with empty disks.
+//!
+//! Its responses also name the cluster that it replaced. A node of the old cluster that sees this during startup stops,
+//! unless its own leader responds. If both clusters are already serving clients, they have *forked*. Neither can tell
+//! which should stop, so they only alert the operator.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+use trellis_consensus::time;
+use trellis_rpc::pb;
+
+use super::plan::Seed;
+use crate::{ClusterContext, HelloError, IdentityChange, context::format_cluster_id, convert};
+
+/// How often the first node checks whether all initial members are voters.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a fork is logged.
+const FORK_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the status shows a fork after it was last logged.
+const FORK_WARNING_TTL: Duration = Duration::from_secs(60);
+
+/// The names of the initial members that have yet to join this replacement cluster. Empty on any node but its first.
+pub(crate) fn awaited_members(context: &ClusterContext) -> Vec<String> {
+    if !context.identity.get().awaits_initial_members {
+        return Vec::new();
+    }
+    let members = context.membership().members;
+    let is_missing = |seed: &&Seed| members.values().all(|member| member.name != seed.name);
+    let missing = context.bootstrap.initial_members.iter().filter(is_missing);
+    missing.map(|seed| seed.name.clone()).collect()
+}
+
+/// Waits until all initial members are voters, and then records that none is awaited. Returns at once unless this node
+/// started a replacement cluster.
+pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
+    while context.identity.get().awaits_initial_members {
+        let membership = context.membership();
+        let is_voter = |seed: &Seed| {
+            let mut members = membership.members.values();
+            members.any(|member| member.name == seed.name && membership.is_voter(member.id))
+        };
+        if context.bootstrap.initial_members.iter().all(is_voter) {
+            match context
+                .update_identity(IdentityChange::InitialMembersJoined)
+                .await
+            {
+                Ok(()) => info!("all initial members have joined the new cluster"),
+                Err(error) => warn!(%error, "cannot record that all initial members have joined"),
+            }
+            return;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Checks whether a hello response comes from a cluster that has replaced this node's cluster.
+pub(crate) fn on_hello_reply(context: &ClusterContext, reply: &pb::HelloReply, address: &str) {
+    let replaced = reply
+        .replaced_cluster
+        .as_deref()
+        .and_then(convert::decode_cluster_id);
+    let new = reply
+        .cluster
+        .as_deref()
+        .and_then(convert::decode_cluster_id);
+    let (Some(old), Some(new)) = (replaced, new) else {
+        return;
+    };
+    if context.cluster() != Some(old) {
+        return;
+    }
+    let reported_by = format!("{} at {address}", reply.name);
+    if context.serving_time() > Duration::ZERO {
+        if reply.leader.is_some() {
+            record_fork(
+                context,
+                &format!("{reported_by} serves cluster {new}, which replaced this cluster"),
+            );
+        }
+        return;
+    }
+    // Any one report is enough, so later ones are ignored.
+    let _ = context.replaced_by.set(HelloError::ClusterReplaced {
+        old,
+        new,
+        reported_by,
+    });
+}
+
+/// Handles a hello from a node of the cluster that this one replaced, and records a fork if that node is serving. A
+/// starting node without a leader stops by itself when it reads the response.
+pub(crate) fn on_hello_from_old_cluster(context: &ClusterContext, request: &pb::HelloRequest) {
+    if request.serving_ms > 0 {
+        let old = format_cluster_id(context.identity.get().replaced_cluster);
+        let (name, address) = (&request.name, &request.address);
+        record_fork(
+            context,
+            &format!("{name} at {address} serves cluster {old}, which this cluster replaced"),
+        );
+    }
+}
+
+/// Logs that a cluster and its replacement are both serving clients, at most once per [`FORK_LOG_INTERVAL`].
+fn record_fork(context: &ClusterContext, detail: &str) {
+    let mut warning = context.fork_warning.lock();
+    let now = time::now();
+    let is_due = |since: Instant| now.saturating_duration_since(since) >= FORK_LOG_INTERVAL;
+    if warning
+        .as_ref()
+        .is_none_or(|(logged_at, _)| is_due(*logged_at))
+    {
+        let reason = format!(
+            "two clusters have the same jobs: {detail}; stop one of them, and see docs/errors/succeeded.md to move \
+             the jobs that only it has"
+        );
+        error!(why = reason);
+        *warning = Some((now, reason));
+    }
+}
+
+/// Returns the warning about a fork, if one was logged within [`FORK_WARNING_TTL`].
+pub(crate) fn fork_warning(context: &ClusterContext) -> Option<String> {
+    let warning = context.fork_warning.lock();
+    let (logged_at, reason) = warning.as_ref()?;
+    (time::since(*logged_at) < FORK_WARNING_TTL).then(|| reason.clone())
+}

@@ -1,0 +1,475 @@
+//! [`ClusterContext`], the state that the membership and maintenance tasks share.
+//!
+//! Lock order: `bind_lock` and `change_lock` are held across awaits, and are taken before any other lock, but never
+//! together. The remaining locks are held briefly. Among them, `stage` precedes `stage_logged_at`, and `divergence`
+//! precedes the lock of the recent digests.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tracing::{error, info, warn};
+use trellis_consensus::{ApplyObserver, Consensus, Member, Membership, Role, blocking, time};
+use trellis_rpc::{ClusterId, Peers, SharedIdentity, pb};
+use trellis_types::NodeId;
+
+use crate::{
+    DataPlaneControl, Disk, DiskThreshold, FatalError, HelloError, Identity, IdentityChange,
+    bootstrap::plan::BootstrapConfig,
+    convert::encode_cluster_id,
+    health::{
+        divergence::DivergenceDetector,
+        member_table::{MemberProbe, MemberTable},
+    },
+    lifecycle::{DrainProgress, Stage},
+    observer::{AppliedInfo, EntryObserver},
+    startup::duplicate_tracker::DuplicateTracker,
+    timeouts::{LEADER_CONTACT_AGE_MAX, LEADER_SILENCE_THRESHOLD, QUORUM_ACK_AGE_MAX},
+    upgrade::tracker::UpgradeTracker,
+};
+
+/// How long a follower keeps serving clients during an unresolved divergence. The next reports usually resolve it.
+const DIVERGENCE_GRACE: Duration = Duration::from_secs(2);
+
+/// The reason for blocking clients on a quarantined node.
+const QUARANTINED: &str = "quarantined";
+
+/// The reason for blocking clients on a follower with an unresolved divergence.
+const DIVERGED: &str = "the state differs from the leader's";
+
+/// The reason for blocking clients on a node that is excluded for lack of disk space.
+const LOW_DISK: &str = "low on disk space";
+
+/// The reason for blocking clients on a node that another cluster expects as a member.
+const EXPECTED_ELSEWHERE: &str = "another cluster has a member with this name and address";
+
+/// How often an unchanged stage is logged again while the node waits.
+const STAGE_LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The state that the membership and maintenance tasks share: this node's identity, its stage, and what it knows about
+/// the other members.
+///
+/// The public part is what the layer above needs to start a node and to coordinate groups.
+pub struct ClusterContext {
+    pub(crate) identity: Arc<dyn Identity>,
+    pub peers: Peers,
+    pub(crate) bootstrap: BootstrapConfig,
+    /// This node's peer address, as it should appear in the membership.
+    pub(crate) address: String,
+    pub(crate) version: String,
+    pub consensus: OnceLock<Consensus>,
+    pub(crate) data_plane: OnceLock<Arc<dyn DataPlaneControl>>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) disk_threshold: DiskThreshold,
+    /// The number of jobs that fit in this node's memory.
+    pub(crate) jobs_max: u64,
+    pub(crate) member_table: MemberTable,
+    pub(crate) applied_info: Arc<AppliedInfo>,
+    /// The number of digest mismatches between replicas. Each is counted once.
+    pub(crate) digest_mismatches: AtomicU64,
+    /// Compares digests. The leader has those of all members; a follower receives only the leader's.
+    pub(crate) divergence: Mutex<DivergenceDetector>,
+    /// Set if this node's state can no longer be trusted. Only a rebuild ends a quarantine.
+    pub(crate) quarantine_reason: OnceLock<String>,
+    /// Set while this node's state differs from another's and no majority shows which is correct. Holds the start time
+    /// and a message.
+    pub(crate) unresolved_divergence: Mutex<Option<(Instant, String)>>,
+    /// Set if this node is alone, and another cluster expects a member with its name at its address. Holds the message
+    /// for the operator.
+    pub(crate) expected_elsewhere: OnceLock<String>,
+    /// Set if a peer reported, while this node was not serving, that a restored or recovered cluster has replaced its
+    /// cluster.
+    pub(crate) replaced_by: OnceLock<HelloError>,
+    /// The latest warning that a cluster and its replacement are both serving clients, and when it was logged.
+    pub(crate) fork_warning: Mutex<Option<(Instant, String)>>,
+    /// Serializes binding and unbinding.
+    pub(crate) bind_lock: tokio::sync::Mutex<()>,
+    /// Wakes the startup task when the node is bound or invited.
+    pub(crate) bound_or_invited: Notify,
+    /// The peer addresses from the latest invitation to join a cluster.
+    pub(crate) invited_via: Mutex<Vec<String>>,
+    pub(crate) stage: watch::Sender<Stage>,
+    /// Whether this process has started Raft.
+    pub(crate) has_participated: AtomicBool,
+    pub(crate) draining: watch::Sender<bool>,
+    /// The progress of a graceful drain.
+    pub(crate) drain_progress: Mutex<DrainProgress>,
+    /// Whether this node's log or `apply` has pending work but makes no progress.
+    pub(crate) stalled: AtomicBool,
+    /// The latest probe results for the members that are not live.
+    pub(crate) member_probes: Mutex<BTreeMap<NodeId, MemberProbe>>,
+    /// Whether the cluster continues without this node, because it is low on disk space while a majority is not.
+    pub(crate) excluded: AtomicBool,
+    /// Why each learner cannot be promoted yet. Empty unless this node is the leader.
+    pub(crate) waiting_learners: Mutex<Vec<String>>,
+    /// Tracks requests and support for the next feature level.
+    pub(crate) upgrade: UpgradeTracker,
+    /// Serializes membership changes on the leader.
+    pub change_lock: tokio::sync::Mutex<()>,
+
+    /// The IDs and names of the voters that were low on disk space at the last check.
+    pub(crate) low_disk_voters: Mutex<BTreeMap<NodeId, String>>,
+    /// Whether this process has passed its self-check for duplicates, and so advertises its address in hellos.
+    pub(crate) claims_id: AtomicBool,
+    /// When this process started Raft.
+    pub(crate) participating_since: OnceLock<Instant>,
+    /// Tracks the latest other process that sent a hello with this node's ID.
+    pub(crate) duplicate_tracker: Mutex<DuplicateTracker>,
+    /// The nodes whose boot ID is being verified by a probe.
+    pub(crate) verifying: Mutex<BTreeSet<NodeId>>,
+    /// When the stage was last logged.
+    pub(crate) stage_logged_at: Mutex<Instant>,
+    pub(crate) started_at: Instant,
+    /// When a leader last responded to a report from this node.
+    pub(crate) last_report_ack: Mutex<Option<Instant>>,
+    /// When the maintenance loop last ran. The liveness probe checks this.
+    pub(crate) last_heartbeat: Mutex<Instant>,
+}
+
+impl fmt::Debug for ClusterContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterContext")
+            .field("name", &self.bootstrap.name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Formats an optional cluster ID for a message.
+pub(crate) fn format_cluster_id(cluster: Option<ClusterId>) -> String {
+    cluster.map_or_else(|| "none".to_owned(), |cluster| cluster.to_string())
+}
+
+impl ClusterContext {
+    pub fn id(&self) -> NodeId {
+        self.bootstrap.id
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.bootstrap.name
+    }
+
+    pub(crate) fn local_member(&self) -> Member {
+        let (id, name) = (self.id(), self.name().to_owned());
+        Member {
+            id,
+            name,
+            address: self.address.clone(),
+        }
+    }
+
+    pub fn peer_identity(&self) -> &SharedIdentity {
+        self.peers.identity()
+    }
+
+    /// Whether `node` has been permanently removed, according to the entries applied so far.
+    pub fn is_retired(&self, node: NodeId) -> bool {
+        self.applied_info.is_retired(node)
+    }
+
+    /// Subscribes to the feature level that this node has applied.
+    pub fn watch_level(&self) -> watch::Receiver<u32> {
+        self.applied_info.watch_level()
+    }
+
+    /// Whether a drain has started.
+    pub fn is_draining(&self) -> bool {
+        *self.draining.borrow()
+    }
+
+    /// Returns the observer that consensus must be built with. It passes every entry on to `inner`.
+    pub fn observe_entries(&self, inner: Box<dyn ApplyObserver>) -> Box<dyn ApplyObserver> {
+        let applied_info = self.applied_info.clone();
+        Box::new(EntryObserver {
+            applied_info,
+            inner,
+        })
+    }
+
+    /// The cluster that this node is bound to.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        Some(self.peer_identity().get().cluster).filter(|cluster| *cluster != ClusterId::NONE)
+    }
+
+    /// Formats this node's cluster ID for log messages.
+    pub(crate) fn cluster_label(&self) -> String {
+        format_cluster_id(self.cluster())
+    }
+
+    /// The latest membership in this node's log, or an empty one if there is none.
+    pub fn membership(&self) -> Membership {
+        self.consensus
+            .get()
+            .map(Consensus::membership)
+            .unwrap_or_default()
+    }
+
+    /// Whether the node has a log entry. The first entry of every log is a membership, so it is enough to check for
+    /// voters.
+    pub(crate) fn has_log(&self) -> bool {
+        !self.membership().voters.is_empty()
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        self.consensus
+            .get()
+            .map_or(Role::Stopped, |consensus| *consensus.role().borrow())
+    }
+
+    /// Returns the term if this node is a valid leader: one that a majority has acknowledged within
+    /// [`QUORUM_ACK_AGE_MAX`].
+    pub fn leader_term(&self) -> Option<u64> {
+        let consensus = self.consensus.get()?;
+        let Role::Leader { term } = self.role() else {
+            return None;
+        };
+        consensus
+            .quorum_ack_age()
+            .filter(|age| *age <= QUORUM_ACK_AGE_MAX)
+            .map(|_| term)
+    }
+
+    /// Returns this node if it is a valid leader, or else its leader if they have been in contact within
+    /// [`LEADER_CONTACT_AGE_MAX`].
+    pub(crate) fn active_leader(&self) -> Option<NodeId> {
+        if self.leader_term().is_some() {
+            return Some(self.id());
+        }
+        self.leader_contact_age()
+            .filter(|age| *age <= LEADER_CONTACT_AGE_MAX)?;
+        self.followed_leader()
+    }
+
+    /// The leader that this node follows according to Raft, however long ago they were in contact.
+    pub(crate) fn followed_leader(&self) -> Option<NodeId> {
+        match self.role() {
+            Role::Follower { leader, .. } | Role::Learner { leader, .. } => leader,
+            Role::Leader { .. } | Role::Candidate { .. } | Role::Stopped => None,
+        }
+    }
+
+    /// The time since the last contact with a valid leader, or `None` if there has been none since startup. The leader
+    /// pings only nodes that have a forward stream, so its response to a report also counts.
+    pub(crate) fn leader_contact_age(&self) -> Option<Duration> {
+        let ping_age = self
+            .data_plane
+            .get()
+            .and_then(|data_plane| data_plane.leader_contact_age());
+        let report_ack_age = self.last_report_ack.lock().map(time::since);
+        ping_age.into_iter().chain(report_ack_age).min()
+    }
+
+    /// How long this process has participated in Raft, or zero while it has no active leader. Of two duplicates, the
+    /// one with the longer time continues.
+    pub(crate) fn serving_time(&self) -> Duration {
+        match self.participating_since.get() {
+            Some(since) if self.active_leader().is_some() => {
+                time::since(*since).max(Duration::from_millis(1))
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Builds a hello. If `to` is a member, the request names it as the node expected at the address.
+    pub(crate) fn hello_request(&self, to: NodeId) -> pb::HelloRequest {
+        let membership = self.membership();
+        let advertises = !self.has_log() || self.claims_id.load(Ordering::Relaxed);
+        pb::HelloRequest {
+            from: self.id().0,
+            name: self.name().to_owned(),
+            cluster: self.cluster().map(encode_cluster_id),
+            membership_index: membership.position.map(|position| position.index),
+            address: if advertises {
+                self.address.clone()
+            } else {
+                String::new()
+            },
+            boot_id: self.peer_identity().boot_ids().own().0,
+            serving_ms: time::millis(self.serving_time()),
+            expected_member: membership.members.get(&to).map(Into::into),
+        }
+    }
+
+    /// Quarantines this node, because its state differs from that of a majority (ADR 0005). Its log and vote are
+    /// intact, so it remains a follower, but it serves no clients.
+    pub(crate) async fn quarantine(&self, reason: String) {
+        if self.quarantine_reason.set(reason.clone()).is_err() {
+            return;
+        }
+        error!(
+            why = reason,
+            "this node is quarantined: it cannot serve clients or become leader, and its data directory is \
+             preserved. Run `trellis rebuild` on it to copy the state from the other nodes \
+             (docs/errors/quarantined.md)"
+        );
+        self.enforce_quarantine();
+        let disk = self.disk.clone();
+        if let Err(error) = blocking(move || disk.quarantine(&reason)).await {
+            error!(%error, "cannot record the quarantine; it will not survive a restart");
+        }
+    }
+
+    /// Stops this node from campaigning, sending snapshots and serving clients.
+    pub(crate) fn enforce_quarantine(&self) {
+        if let Some(consensus) = self.consensus.get() {
+            consensus.mark_state_diverged();
+        }
+        if let Some(data_plane) = self.data_plane.get() {
+            data_plane.block_clients(Some(QUARANTINED));
+        }
+    }
+
+    /// Records or clears an unresolved divergence, and then updates whether clients are blocked.
+    ///
+    /// If the divergence lasts for [`DIVERGENCE_GRACE`], a follower blocks its clients and leaves the leader to serve.
+    /// Clients then see one consistent state, even if it may be the wrong one.
+    pub(crate) fn set_unresolved_divergence(&self, reason: Option<String>) {
+        if self.quarantine_reason.get().is_some() {
+            return;
+        }
+        let mut divergence = self.unresolved_divergence.lock();
+        let resolved = match (reason, divergence.take()) {
+            (None, before) => before.is_some(),
+            (Some(reason), Some((since, _))) => {
+                *divergence = Some((since, reason));
+                false
+            }
+            (Some(reason), None) => {
+                error!(
+                    why = reason,
+                    "two replicas differ and no majority can decide which is correct: restart the other members \
+                     (docs/errors/quarantined.md)"
+                );
+                *divergence = Some((time::now(), reason));
+                false
+            }
+        };
+        if resolved {
+            info!("the state matches the other replicas again, or a majority has confirmed it");
+        }
+        let grace_expired = divergence.as_ref().is_some_and(|(since, _)| {
+            time::now().saturating_duration_since(*since) >= DIVERGENCE_GRACE
+        });
+        let should_close = grace_expired && self.role().leader_term().is_none();
+        drop(divergence);
+        if let Some(data_plane) = self.data_plane.get()
+            && !self.close_if_expected_elsewhere()
+        {
+            let excluded = self.excluded.load(Ordering::Relaxed);
+            let low_disk = excluded.then_some(LOW_DISK);
+            data_plane.block_clients(should_close.then_some(DIVERGED).or(low_disk));
+        }
+    }
+
+    /// Sets whether the cluster continues without this node because it is low on disk space (ADR 0009).
+    pub(crate) fn set_excluded(&self, excluded: bool) {
+        if self.excluded.swap(excluded, Ordering::Relaxed) == excluded {
+            return;
+        }
+        if excluded {
+            warn!(
+                "this node is low on disk space and the others are not; the cluster continues without it until \
+                 space is freed"
+            );
+        } else {
+            info!(
+                "this node is participating again, because it has disk space or the cluster needs it"
+            );
+        }
+        // Setting the same divergence again updates whether clients are blocked, and gives precedence to more serious
+        // reasons.
+        let reason = self
+            .unresolved_divergence
+            .lock()
+            .as_ref()
+            .map(|(_, reason)| reason.clone());
+        self.set_unresolved_divergence(reason);
+    }
+
+    /// Blocks clients if another cluster expects this node as a member, and returns whether that is the case.
+    pub(crate) fn close_if_expected_elsewhere(&self) -> bool {
+        let expected_elsewhere = self.expected_elsewhere.get().is_some();
+        if expected_elsewhere && let Some(data_plane) = self.data_plane.get() {
+            data_plane.block_clients(Some(EXPECTED_ELSEWHERE));
+        }
+        expected_elsewhere
+    }
+
+    /// Whether this node is fit to become the leader: it is not stalled, excluded or quarantined, and is not draining
+    /// unless the cluster still needs it.
+    pub(crate) fn can_lead(&self) -> bool {
+        (!*self.draining.borrow() || self.drain_progress.lock().is_needed)
+            && !self.stalled.load(Ordering::Relaxed)
+            && !self.excluded.load(Ordering::Relaxed)
+            && self.quarantine_reason.get().is_none()
+    }
+
+    /// Whether this node has had no contact with a leader within [`LEADER_SILENCE_THRESHOLD`].
+    pub(crate) fn is_leader_silent(&self) -> bool {
+        self.leader_contact_age()
+            .is_none_or(|age| age > LEADER_SILENCE_THRESHOLD)
+    }
+
+    /// Sets and logs the stage, unless the node has stopped. An unchanged stage is logged again only after
+    /// [`STAGE_LOG_INTERVAL`].
+    pub(crate) fn set_stage(&self, stage: Stage) {
+        self.stage.send_if_modified(|current| {
+            let mut stage_logged_at = self.stage_logged_at.lock();
+            if matches!(current, Stage::Stopped(_))
+                || (*current == stage && time::since(*stage_logged_at) < STAGE_LOG_INTERVAL)
+            {
+                return false;
+            }
+            *stage_logged_at = time::now();
+            match &stage {
+                Stage::Bootstrapping(reason) => info!(why = reason, "not part of a cluster yet"),
+                Stage::Hello(reason) => info!(why = reason, "not participating in the cluster yet"),
+                Stage::Running => info!("participating in the cluster"),
+                Stage::Stopped(reason) => error!(why = %reason, "this node is stopping"),
+            }
+            *current = stage;
+            true
+        });
+    }
+
+    pub(crate) fn stop(&self, reason: FatalError) {
+        self.set_stage(Stage::Stopped(reason));
+    }
+
+    /// Resolves when the node must stop.
+    pub(crate) async fn stopped(&self) -> FatalError {
+        let mut stage = self.stage.subscribe();
+        let stopped = stage
+            .wait_for(|stage| matches!(stage, Stage::Stopped(_)))
+            .await;
+        match stopped.as_deref() {
+            Ok(Stage::Stopped(reason)) => reason.clone(),
+            // This is unreachable, because the sender lives as long as `self`.
+            _ => FatalError::Failed("the node has stopped".into()),
+        }
+    }
+
+    /// Durably changes this node's identity, on a thread that may block.
+    pub(crate) async fn update_identity(&self, change: IdentityChange) -> io::Result<()> {
+        let identity = self.identity.clone();
+        blocking(move || identity.update(change).map(drop)).await
+    }
+
+    /// Durably binds this node to `cluster`. Its peer requests then carry that cluster ID.
+    pub(crate) async fn bind(self: &Arc<Self>, cluster: ClusterId) -> io::Result<()> {
+        if self.identity.get().cluster != Some(cluster) {
+            self.update_identity(IdentityChange::Bind(cluster)).await?;
+            info!(%cluster, "bound to a cluster");
+        }
+        self.peer_identity().set_cluster(cluster);
+        self.bound_or_invited.notify_one();
+        Ok(())
+    }
+}

@@ -1,0 +1,62 @@
+//! The interface through which membership and maintenance use the data plane, the part of a node that serves clients.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use trellis_queue::LeaderCommand;
+use trellis_rpc::pb;
+use trellis_types::{IncarnationId, NodeId};
+
+/// What membership and maintenance need from the data plane: liveness, cluster time, control of the
+/// frontends, and proposals.
+pub trait DataPlaneControl: Send + Sync + 'static {
+    /// The time since the last ping from a valid leader, or `None` if there has been none since startup. A valid leader
+    /// also pings itself.
+    fn leader_contact_age(&self) -> Option<Duration>;
+
+    /// Whether `node` has a live incarnation, that is, one whose age is at most 1.5 s (design 7.4). Always false unless
+    /// this node is the leader.
+    fn is_live(&self, node: NodeId) -> bool;
+
+    /// Returns this node's estimate of cluster time, for a hello response.
+    fn clock_report(&self) -> pb::Clock;
+
+    /// Records another node's estimate of cluster time.
+    fn on_clock_report(&self, node: NodeId, clock: pb::Clock);
+
+    /// Returns this node's incarnation while its client listeners are open.
+    fn incarnation(&self) -> Option<IncarnationId>;
+
+    /// Why the client listeners are closed. The result has no meaning while they are open.
+    fn closed_reason(&self) -> String;
+
+    /// With a reason, disconnects all clients and refuses new ones. `None` lifts the block.
+    fn block_clients(&self, reason: Option<&'static str>);
+
+    /// Proposes `commands` as the leader, and waits until this node has applied them.
+    ///
+    /// Resolves to the entry's index. After an error, the entry may still commit.
+    fn propose(&self, commands: Vec<LeaderCommand>) -> BoxFuture<'_, Result<u64, String>>;
+
+    /// Sets the feature level that all initial members support, or 0 if one did not report its level. If this node
+    /// becomes the new cluster's first leader, it applies that level before any client is served.
+    fn set_initial_level(&self, level: u32);
+
+    /// Tells the leader how many bytes of entries a majority of disks can store. If they are used up before the next
+    /// call, the leader refuses puts.
+    fn set_write_budget(&self, bytes: u64);
+
+    /// Whether this node replies `DRAINING` to the puts of its own clients (SIGUSR1).
+    fn refuses_puts(&self) -> bool;
+
+    /// The longest time without contact with a leader during which this node is still ready.
+    fn ready_contact_age_max(&self) -> Duration;
+
+    /// Closes the listeners and sessions for a planned stop, in bounded time. Submitted commands complete, and the
+    /// remaining reservations are orphaned.
+    fn close_frontends(&self) -> BoxFuture<'_, ()>;
+
+    /// Stops delivering jobs, and disconnects each client when it has finished its reserved jobs. Resolves when all are
+    /// gone, or after `timeout`.
+    fn shed_clients(&self, timeout: Duration) -> BoxFuture<'_, ()>;
+}

@@ -1,0 +1,245 @@
+//! Graceful drain: takes a node out of service without costing the cluster its majority, or workers their jobs.
+//!
+//! The node first reports itself as not ready. It is *needed* while the other live, caught-up voters are not a
+//! majority, and waits until that ends, so that a rolling restart does not stop the cluster. It then transfers
+//! leadership, and disconnects clients as they finish their reserved jobs. Another voter may fail meanwhile, so the
+//! node checks again before it completes the drain.
+//!
+//! The node does not wait if that cannot help: when the cluster has fewer than three voters, all responding voters are
+//! draining too, or this node is not part of a working majority. One timeout bounds all the waiting.
+
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use tokio::time::sleep;
+use tracing::{info, warn};
+use trellis_consensus::{Member, time};
+use trellis_rpc::pb;
+use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
+
+use crate::{
+    ClusterHandle, Status, health::checks, lifecycle::Stage, peer_client,
+    timeouts::LOAD_BALANCER_DELAY,
+};
+
+/// How often a draining node checks the other voters.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long another voter may take to respond to a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl ClusterHandle {
+    /// Waits up to `limit` in total until the cluster no longer needs this node and its clients have finished their
+    /// jobs, and then calls [`Self::drain`]. A second call returns at once.
+    pub async fn drain_gracefully(&self, limit: Duration) {
+        let context = &self.0;
+        if !context.drain_progress.lock().try_start() {
+            return;
+        }
+        let start = time::now();
+        let time_left = || limit.saturating_sub(time::since(start));
+        context.draining.send_replace(true);
+        self.wait_while_needed(time_left).await;
+        let hand_off = async {
+            loop {
+                self.give_up_leadership().await;
+                self.set_drain_step(
+                    "disconnecting clients as they finish their reserved jobs".to_owned(),
+                );
+                if self.stays_unneeded(time_left).await {
+                    break;
+                }
+                self.wait_while_needed(time_left).await;
+            }
+        };
+        join(hand_off, self.shed_clients(time_left())).await;
+        // Disconnecting the clients may have taken minutes, during which another voter may have failed.
+        self.wait_while_needed(time_left).await;
+        self.drain().await;
+        context.drain_progress.lock().step = Some(DRAINED.to_owned());
+    }
+
+    /// Gives clients up to `limit` to finish their requests and jobs before a [`Self::drain`]. Unlike
+    /// [`Self::drain_gracefully`], it does not wait for unreachable voters.
+    pub async fn finish_work(&self, limit: Duration) {
+        self.0.draining.send_replace(true);
+        let while_useful = async {
+            // A single probe can fail by chance, so only two failures in a row end the wait.
+            while self.cluster_continues().await || self.cluster_continues().await {
+                sleep(POLL_INTERVAL).await;
+            }
+            info!("not waiting for clients, because the cluster is stopping or has no majority");
+        };
+        tokio::select! {
+            _ = join(self.give_up_leadership(), self.shed_clients(limit)) => {}
+            () = while_useful => {}
+        }
+    }
+
+    async fn give_up_leadership(&self) {
+        if let Some(consensus) = self.0.consensus.get() {
+            consensus.allow_campaign(false);
+            self.step_down().await;
+        }
+    }
+
+    async fn shed_clients(&self, limit: Duration) {
+        if let Some(data_plane) = self.0.data_plane.get() {
+            data_plane.shed_clients(limit).await;
+        }
+    }
+
+    /// Whether the cluster can still commit commands, and the other responding voters are not all draining as well.
+    async fn cluster_continues(&self) -> bool {
+        let peers = self.probe_voters().await;
+        let membership = self.0.membership();
+        let reachable = peers.len() + usize::from(membership.is_voter(self.0.id()));
+        reachable * 2 > membership.all_voters().len()
+            && !all_draining(&peers)
+            && checks::leader_check(&self.0).ok
+    }
+
+    /// Returns when the cluster no longer needs this node, or when no time is left.
+    async fn wait_while_needed(&self, time_left: impl Fn() -> Duration) {
+        while let Some(reason) = self.needed_reason().await {
+            if time_left().is_zero() {
+                warn!(why = reason, "the drain timed out; stopping anyway");
+                break;
+            }
+            self.0.drain_progress.lock().is_needed = true;
+            self.set_drain_step(reason);
+            sleep(POLL_INTERVAL).await;
+        }
+        self.0.drain_progress.lock().is_needed = false;
+    }
+
+    /// Whether this node remains unneeded for the time that load balancers take to notice the drain. One check is not
+    /// enough, because a voter that has just failed still counts as live for a moment.
+    async fn stays_unneeded(&self, time_left: impl Fn() -> Duration) -> bool {
+        let start = time::now();
+        while time::since(start) < LOAD_BALANCER_DELAY && !time_left().is_zero() {
+            if self.needed_reason().await.is_some() {
+                return false;
+            }
+            sleep(POLL_INTERVAL.min(time_left())).await;
+        }
+        true
+    }
+
+    /// Returns why the cluster needs this node now, or `None` if it does not or waiting would not help.
+    async fn needed_reason(&self) -> Option<String> {
+        // A node that was removed, or has not started Raft yet, does not vote.
+        if *self.0.stage.borrow() != Stage::Running {
+            return None;
+        }
+        let reason = majority_at_risk(&self.status())?;
+        let peers = self.probe_voters().await;
+        let voters = self.0.membership().all_voters().len();
+        waiting_helps(checks::leader_check(&self.0).ok, voters, &peers).then_some(reason)
+    }
+
+    /// Sends a hello to each other voter, and returns the responses. The member table would be stale when there is no
+    /// leader.
+    async fn probe_voters(&self) -> Vec<pb::HelloReply> {
+        let (context, membership) = (&self.0, self.0.membership());
+        let mut voters = membership.all_voters();
+        voters.remove(&context.id());
+        let members = membership.members.into_values();
+        let voters: Vec<Member> = members.filter(|voter| voters.contains(&voter.id)).collect();
+        let probes = voters.into_iter().map(async |member| {
+            let call = peer_client::call(
+                &context.peers,
+                member.id,
+                &member.address,
+                PROBE_TIMEOUT,
+                |mut peer| async move { peer.hello(pb::HelloRequest::default()).await },
+            );
+            // A node that has lost its data responds at the same address with a new ID, and does not count.
+            call.await.ok().filter(|reply| reply.from == member.id.0)
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    fn set_drain_step(&self, step: String) {
+        let mut progress = self.0.drain_progress.lock();
+        if progress.step.as_ref() != Some(&step) {
+            info!(step, "draining");
+            progress.step = Some(step);
+        }
+    }
+}
+
+/// The final step of a drain in the status. The CLI waits for this value.
+pub const DRAINED: &str = "drained";
+
+/// Returns a message if the other live, caught-up voters are not a majority. Returns `None` if they could never be one,
+/// as in a cluster of two voters.
+fn majority_at_risk(status: &Status) -> Option<String> {
+    let own = status
+        .members
+        .iter()
+        .find(|member| member.node == status.node)?;
+    let voters = status.members.iter().filter(|member| member.voter);
+    let (caught_up, behind): (Vec<_>, Vec<_>) = voters
+        .filter(|member| member.node != own.node)
+        .partition(|member| {
+            let applied = member.applied.unwrap_or_default();
+            member.present && applied + CAUGHT_UP_ENTRIES_MAX >= status.committed
+        });
+    let others = caught_up.len() + behind.len();
+    let majority = others.div_ceil(2) + 1;
+    if !own.voter || caught_up.len() >= majority || others < majority {
+        return None;
+    }
+    let names: Vec<&str> = behind.iter().map(|member| member.name.as_str()).collect();
+    Some(format!(
+        "stopping this node would leave no majority: waiting for {}",
+        names.join(", ")
+    ))
+}
+
+/// Whether this node belongs to a majority that will continue to serve clients. `peers` holds the responses of the
+/// other voters.
+fn waiting_helps(has_leader: bool, voters: usize, peers: &[pb::HelloReply]) -> bool {
+    if all_draining(peers) {
+        return false;
+    }
+    // If a peer is the leader but this node has no contact with it, that peer has a majority without this node.
+    let can_elect = (peers.len() + 1) * 2 > voters && !peers.iter().any(|peer| peer.is_leader);
+    has_leader || can_elect
+}
+
+fn all_draining(peers: &[pb::HelloReply]) -> bool {
+    !peers.is_empty() && peers.iter().all(|peer| peer.draining)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_waits_only_in_a_majority_that_keeps_running() {
+        let peer = |role: &str| pb::HelloReply {
+            draining: role == "draining",
+            is_leader: role == "leading",
+            ..pb::HelloReply::default()
+        };
+        for (case, has_leader, voters, peers, expected) in [
+            ("the other node stays", true, 3, &["leading"][..], true),
+            ("an election is under way", false, 3, &["following"], true),
+            ("a probe was lost", true, 3, &[], true),
+            ("one of two stays", true, 5, &["draining", "leading"], true),
+            ("all are leaving", true, 3, &["draining"], false),
+            ("alone", false, 3, &[], false),
+            ("in a minority", false, 5, &["following"], false),
+            ("cut off one way", false, 3, &["leading"], false),
+        ] {
+            let peers: Vec<_> = peers.iter().copied().map(peer).collect();
+            assert_eq!(
+                waiting_helps(has_leader, voters, &peers),
+                expected,
+                "{case}"
+            );
+        }
+    }
+}

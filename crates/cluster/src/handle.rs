@@ -1,0 +1,323 @@
+//! [`ClusterHandle`], through which the rest of the process reads the node's status and runs administrative operations.
+
+use std::{sync::Arc, time::Duration};
+
+use tracing::{info, warn};
+use trellis_consensus::{Consensus, time};
+use trellis_queue::Machine;
+use trellis_rpc::{
+    ClusterId,
+    pb::{self, change_request::Change},
+};
+
+use crate::{
+    AdminError, ClusterContext, FatalError, HOPS_MAX, Health, IdentityChange, Status,
+    health::{checks, status},
+    lifecycle::Stage,
+    membership::{admin, plan::find_member},
+};
+
+/// The maximum number of attempts at a membership change. Only a retryable error, such as a change of leader, leads to
+/// another attempt.
+const CHANGE_ATTEMPTS: usize = 5;
+
+const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// How many times a draining leader tries to transfer leadership. A new leader needs a moment to learn which voters are
+/// reachable.
+const STEP_DOWN_ATTEMPTS: usize = 10;
+
+const STEP_DOWN_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How long [`ClusterHandle::snapshot_and_wait`] waits. A snapshot of a large state can take longer.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(45);
+
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long [`ClusterHandle::stop`] waits for Raft to shut down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The operator's interface to a node: health, status, membership changes and shutdown. Clones are cheap and share one
+/// context.
+#[derive(Clone, Debug)]
+pub struct ClusterHandle(pub(crate) Arc<ClusterContext>);
+
+impl ClusterHandle {
+    /// Runs the checks for the liveness and readiness probes. It does no I/O and can be called from any thread.
+    pub fn health(&self) -> Health {
+        checks::health(&self.0)
+    }
+
+    /// Returns the status of this node and its view of the cluster.
+    pub fn status(&self) -> Status {
+        status::status(&self.0)
+    }
+
+    /// Returns the ID of the cluster that this node is bound to. A restore or recovery creates a cluster with a new ID.
+    pub fn cluster_id(&self) -> Option<String> {
+        self.0.cluster().map(|cluster| cluster.to_string())
+    }
+
+    /// Resolves when this node must stop. The error's message tells the operator why, and what to do.
+    pub async fn stopped(&self) -> FatalError {
+        self.0.stopped().await
+    }
+
+    /// Invites the node whose peer port is at `address`, which must not be in a cluster yet. That node then asks to
+    /// join.
+    pub async fn add_member(&self, address: &str) -> Result<String, AdminError> {
+        self.submit_change(Change::Add(address.to_owned())).await
+    }
+
+    /// Permanently removes the member with this name or ID.
+    ///
+    /// # Errors
+    ///
+    /// The leader refuses, for example, if no majority of the remaining voters is live. Without `force`, it also
+    /// refuses to remove a live voter if that leaves two voters.
+    pub async fn remove_member(&self, name_or_id: &str, force: bool) -> Result<String, AdminError> {
+        // Send the ID if it is known, because by the time of a retry the name may refer to the member's replacement.
+        let membership = self.0.membership();
+        let member = find_member(&membership, name_or_id);
+        let member = member.map_or_else(|| name_or_id.to_owned(), |member| member.id.to_string());
+        self.submit_change(Change::Remove(pb::change_request::Removal {
+            member,
+            force,
+        }))
+        .await
+    }
+
+    /// Transfers leadership to the member with this name or ID or, without one, to the reachable voter with the least
+    /// lag.
+    pub async fn transfer_leader(&self, name_or_id: Option<&str>) -> Result<String, AdminError> {
+        self.submit_change(Change::TransferLeader(
+            name_or_id.unwrap_or_default().to_owned(),
+        ))
+        .await
+    }
+
+    /// Executes the change or forwards it to the leader, with up to [`CHANGE_ATTEMPTS`] attempts.
+    async fn submit_change(&self, change: Change) -> Result<String, AdminError> {
+        let mut last_error = AdminError {
+            reason: "not attempted".to_owned(),
+            retryable: true,
+        };
+        for attempt in 0..CHANGE_ATTEMPTS {
+            if attempt > 0 {
+                tokio::time::sleep(CHANGE_RETRY_DELAY).await;
+            }
+            let request = pb::ChangeRequest {
+                change: Some(change.clone()),
+                hops_left: HOPS_MAX,
+            };
+            last_error = match admin::execute_or_forward(&self.0, request).await {
+                Ok(pb::ChangeReply {
+                    error: None,
+                    summary: message,
+                    ..
+                }) => return Ok(message),
+                Ok(pb::ChangeReply {
+                    error: Some(reason),
+                    retryable,
+                    ..
+                }) => AdminError { reason, retryable },
+                Err(status) => AdminError {
+                    reason: status.message().to_owned(),
+                    retryable: true,
+                },
+            };
+            if !last_error.retryable {
+                break;
+            }
+        }
+        Err(last_error)
+    }
+
+    /// Clears this node's binding to a cluster, so that it can bootstrap or join another one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is not bound, already has a log entry, or cannot write to its disk.
+    pub async fn unbind(&self) -> Result<String, AdminError> {
+        let context = &self.0;
+        let _guard = context.bind_lock.lock().await;
+        let permanent = |reason: String| AdminError {
+            reason,
+            retryable: false,
+        };
+        let Some(cluster) = context.cluster() else {
+            return Err(permanent("this node is not bound to a cluster".to_owned()));
+        };
+        if context.has_log() {
+            return Err(permanent(format!(
+                "this node is a member of cluster {cluster}; to remove it, run `trellis member remove` on that \
+                 cluster and restart the node with an empty data directory"
+            )));
+        }
+        context
+            .update_identity(IdentityChange::Unbind)
+            .await
+            .map_err(|error| permanent(error.to_string()))?;
+        context.peer_identity().set_cluster(ClusterId::NONE);
+        info!(%cluster, "unbound");
+        if !matches!(*context.stage.borrow(), Stage::Bootstrapping(_)) {
+            // The node may already have voted in that cluster, so it must restart before it enters another.
+            context.stop(FatalError::Unbound);
+        }
+        context.bound_or_invited.notify_one();
+        Ok(format!("unbound from cluster {cluster}"))
+    }
+
+    /// Triggers a snapshot regardless of the log's size, and returns without waiting for it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is starting or is not part of a cluster yet.
+    pub async fn trigger_snapshot(&self) -> Result<String, AdminError> {
+        let consensus = self.consensus_with_log()?;
+        consensus.trigger_snapshot().await;
+        let applied = consensus.metrics().applied.unwrap_or_default();
+        Ok(format!(
+            "a snapshot up to index {applied} or later is being written"
+        ))
+    }
+
+    fn consensus(&self) -> Result<&Consensus, AdminError> {
+        self.0.consensus.get().ok_or_else(|| AdminError {
+            reason: "this node is still starting".to_owned(),
+            retryable: true,
+        })
+    }
+
+    /// Returns the consensus handle if the node has a log. A node that is still bootstrapping has no state to read or
+    /// save.
+    fn consensus_with_log(&self) -> Result<&Consensus, AdminError> {
+        let consensus = self.consensus()?;
+        if self.0.has_log() {
+            return Ok(consensus);
+        }
+        Err(AdminError {
+            reason: "this node is not part of a cluster yet".to_owned(),
+            retryable: true,
+        })
+    }
+
+    /// Runs `read` on the state that this node has applied, even if it has no leader or has not started Raft. It blocks
+    /// `apply`, so it must be quick. Returns `None` while the log is being replayed.
+    pub fn with_machine<R>(&self, read: impl FnOnce(&Machine) -> R) -> Option<R> {
+        Some(self.0.consensus.get()?.with_machine(read))
+    }
+
+    /// Runs `read` on the state machine between two entries, after the replies to the last entry have been produced. It
+    /// blocks `apply`, so it must be quick.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is starting, stopping, or not part of a cluster yet.
+    pub async fn between_entries<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Machine) -> R + Send + 'static,
+    ) -> Result<R, AdminError> {
+        let result = self.consensus_with_log()?.between_entries(read).await;
+        result.ok_or_else(|| AdminError {
+            reason: "this node is not currently participating in its cluster".to_owned(),
+            retryable: true,
+        })
+    }
+
+    /// Triggers a snapshot and waits up to `SNAPSHOT_TIMEOUT` for it. A timeout is not an error: the message then says
+    /// that the snapshot is still being written.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is starting or is not part of a cluster yet.
+    pub async fn snapshot_and_wait(&self) -> Result<String, AdminError> {
+        let consensus = self.consensus_with_log()?;
+        let target_index = consensus.metrics().applied.unwrap_or_default();
+        consensus.trigger_snapshot().await;
+        let start = time::now();
+        loop {
+            let newest = consensus.metrics().snapshot.map(|position| position.index);
+            if let Some(newest) = newest.filter(|newest| *newest >= target_index) {
+                info!(upto = newest, "requested snapshot written");
+                return Ok(format!("wrote a snapshot up to index {newest}"));
+            }
+            if time::since(start) > SNAPSHOT_TIMEOUT {
+                return Ok(format!(
+                    "a snapshot up to index {target_index} or later is still being written; see `snapshot` in `trellis \
+                     status`"
+                ));
+            }
+            tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Prepares the node for shutdown in bounded time. It reports itself as not ready, transfers leadership if it can,
+    /// and closes its client listeners and sessions.
+    ///
+    /// Raft keeps running, so the cluster has this node's vote until the process exits. Clients of other nodes stay
+    /// connected.
+    pub async fn drain(&self) {
+        let context = &self.0;
+        context.draining.send_replace(true);
+        if let Some(consensus) = context.consensus.get() {
+            consensus.allow_campaign(false);
+            self.step_down().await;
+        }
+        if let Some(data_plane) = context.data_plane.get() {
+            data_plane.close_frontends().await;
+        }
+        info!("drained");
+    }
+
+    /// Transfers leadership, with up to [`STEP_DOWN_ATTEMPTS`] attempts. Does nothing if this node is not the leader or
+    /// is the only voter.
+    pub(crate) async fn step_down(&self) {
+        let context = &self.0;
+        let has_other_voters = context.membership().all_voters().len() > 1;
+        for attempt in 1..=STEP_DOWN_ATTEMPTS {
+            if context.role().leader_term().is_none() || !has_other_voters {
+                return;
+            }
+            match admin::transfer_leadership(context, "").await {
+                Ok(message) => info!(done = message, "draining"),
+                Err(error) => {
+                    if attempt == 1 {
+                        warn!(refused = %error, "draining, but no node can take over leadership yet; retrying for 2 s");
+                    }
+                    tokio::time::sleep(STEP_DOWN_RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    /// Shuts Raft down, waiting up to `SHUTDOWN_TIMEOUT`. This is the last step before storage is closed.
+    pub async fn stop(&self) {
+        if let Some(consensus) = self.0.consensus.get()
+            && tokio::time::timeout(SHUTDOWN_TIMEOUT, consensus.shutdown())
+                .await
+                .is_err()
+        {
+            warn!("consensus did not stop in time");
+        }
+    }
+
+    /// Whether this process has passed the hello handshake and started Raft.
+    pub fn has_participated(&self) -> bool {
+        self.0
+            .has_participated
+            .load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Whether a drain has started.
+    pub fn is_draining(&self) -> bool {
+        self.0.is_draining()
+    }
+
+    /// The number of digest mismatches between replicas that this process has found.
+    pub fn digest_mismatches(&self) -> u64 {
+        self.0
+            .digest_mismatches
+            .load(std::sync::atomic::Ordering::Relaxed)
+    }
+}

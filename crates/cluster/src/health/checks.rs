@@ -1,0 +1,281 @@
+//! The health checks behind the liveness, readiness and startup probes.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use serde::Serialize;
+use trellis_consensus::{Consensus, time};
+use trellis_queue::ServerView;
+
+use crate::{ClusterContext, lifecycle::Stage, maintenance::capacity::CapacityLimits};
+
+/// The process is not live if its maintenance loop has not run for this long.
+const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// A node is not ready if its applied index trails the leader's by more entries than this. That is about ten seconds in
+/// a busy cluster.
+const READY_LAG_MAX: u64 = 5_000;
+
+/// The names of all checks, in the order in which they are reported.
+pub const CHECKS: [&str; 11] = [
+    "runtime",
+    "cluster",
+    "member",
+    "leader",
+    "listeners",
+    "lag",
+    "quarantine",
+    "digest",
+    "drain",
+    "disk",
+    "puts",
+];
+
+/// The results of a node's health checks. See design 9.
+#[derive(Clone, Debug, Serialize)]
+pub struct Health {
+    /// Whether the process is working. If not, it should be killed. This does not depend on the leader, peers or disk
+    /// space.
+    pub live: bool,
+    /// Whether all checks pass, so that clients should be sent to this node. Among other things, its listeners are open
+    /// and it has had recent contact with a valid leader (design 9.2).
+    pub ready: bool,
+    /// Whether storage is open and the log has been replayed. The node need not have joined a cluster or found a
+    /// leader.
+    pub started: bool,
+    /// Whether the node is draining, and so should get no new clients.
+    pub draining: bool,
+    /// Every check, in the order of [`CHECKS`].
+    pub checks: Vec<Check>,
+}
+
+/// The result of one health check.
+#[derive(Clone, Debug, Serialize)]
+pub struct Check {
+    /// One of the names in [`CHECKS`].
+    pub name: &'static str,
+    /// Whether the check passed.
+    pub ok: bool,
+    /// A description of what the check found.
+    pub found: String,
+}
+
+impl Health {
+    /// Returns the descriptions of the checks that failed.
+    pub fn reasons(&self) -> impl Iterator<Item = &str> {
+        self.checks
+            .iter()
+            .filter(|check| !check.ok)
+            .map(|check| check.found.as_str())
+    }
+}
+
+pub(crate) fn health(context: &ClusterContext) -> Health {
+    let stage = context.stage.borrow().clone();
+    let draining = context.is_draining();
+    let heartbeat_age = time::since(*context.last_heartbeat.lock());
+    // A removed node stays live while it waits to be stopped. A restart by its supervisor could make it join again.
+    let live = heartbeat_age < HEARTBEAT_AGE_MAX
+        && !matches!(&stage, Stage::Stopped(reason) if !reason.is_removal());
+    let mut checks = vec![Check {
+        name: "runtime",
+        ok: heartbeat_age < HEARTBEAT_AGE_MAX,
+        found: format!("last active {} ms ago", heartbeat_age.as_millis()),
+    }];
+    let (running, found) = match &stage {
+        Stage::Bootstrapping(reason) => (false, format!("not part of a cluster: {reason}")),
+        Stage::Hello(reason) => (false, format!("not participating: {reason}")),
+        Stage::Running if !context.has_log() => (
+            false,
+            "participating; waiting for the cluster's first log entry".to_owned(),
+        ),
+        Stage::Running => match context.expected_elsewhere.get() {
+            Some(reason) => (false, reason.clone()),
+            None => (true, "participating".to_owned()),
+        },
+        Stage::Stopped(reason) => (false, reason.to_string()),
+    };
+    checks.push(Check {
+        name: "cluster",
+        ok: running,
+        found,
+    });
+
+    let voter = context.membership().is_voter(context.id());
+    let found = if voter { "voter" } else { "not a voter yet" };
+    checks.push(Check {
+        name: "member",
+        ok: voter,
+        found: found.to_owned(),
+    });
+
+    let data_plane = context.data_plane.get();
+    checks.push(leader_check(context));
+
+    let open = data_plane.is_some_and(|data_plane| data_plane.incarnation().is_some());
+    checks.push(Check {
+        name: "listeners",
+        ok: open,
+        found: match data_plane {
+            Some(_) if open => "open".to_owned(),
+            Some(data_plane) => data_plane.closed_reason(),
+            None => "closed: the node is starting".to_owned(),
+        },
+    });
+
+    let lag = apply_lag(context);
+    checks.push(Check {
+        name: "lag",
+        ok: lag <= READY_LAG_MAX,
+        found: format!("{lag} entries behind the leader"),
+    });
+
+    let quarantined = context.quarantine_reason.get();
+    checks.push(Check {
+        name: "quarantine",
+        ok: quarantined.is_none(),
+        found: match quarantined {
+            Some(reason) => format!("quarantined: {reason}; repair it with `trellis rebuild`"),
+            None => "not quarantined".to_owned(),
+        },
+    });
+    // During an unresolved divergence the leader keeps serving, so its check passes but still shows the message.
+    let divergence = context.unresolved_divergence.lock().clone();
+    checks.push(Check {
+        name: "digest",
+        ok: divergence.is_none() || context.role().leader_term().is_some(),
+        found: match divergence {
+            Some((_, reason)) => reason,
+            None => "matches all compared replicas".to_owned(),
+        },
+    });
+    checks.push(Check {
+        name: "drain",
+        ok: !draining,
+        found: if draining { "draining" } else { "not draining" }.to_owned(),
+    });
+    checks.push(disk_check(context));
+    checks.push(puts_check(context));
+    Health {
+        live,
+        ready: checks.iter().all(|check| check.ok),
+        started: context.consensus.get().is_some(),
+        draining,
+        checks,
+    }
+}
+
+/// Fails if this node is excluded for lack of disk space, or has no space for a snapshot that it needs.
+fn disk_check(context: &ClusterContext) -> Check {
+    const MIB: u64 = 1024 * 1024;
+    let own_row = context.member_table.get(context.id());
+    let free = own_row.and_then(|(report, _)| Some(report.disk.if_known()?.free / MIB));
+    let excluded = context.excluded.load(Ordering::Relaxed);
+    let snapshot_space_error = context
+        .consensus
+        .get()
+        .and_then(Consensus::snapshot_space_error);
+    if let Some(found) = snapshot_space_error {
+        return Check {
+            name: "disk",
+            ok: false,
+            found,
+        };
+    }
+    let found = match free {
+        Some(free) if excluded => format!(
+            "low on disk space ({free} MiB free); the cluster continues without this node until space is freed"
+        ),
+        Some(free) => format!("{free} MiB free"),
+        None => "not known yet".to_owned(),
+    };
+    Check {
+        name: "disk",
+        ok: !excluded,
+        found,
+    }
+}
+
+/// Reports whether puts are accepted. This check always passes, because a node that refuses puts can still serve all
+/// other commands.
+fn puts_check(context: &ClusterContext) -> Check {
+    let refused = context.consensus.get().and_then(|consensus| {
+        let (server, capacity) = consensus
+            .with_machine(|machine| (machine.server(), CapacityLimits::from_machine(machine)));
+        puts_refused_reason(context, &server, capacity)
+    });
+    Check {
+        name: "puts",
+        ok: true,
+        found: match refused {
+            Some(reason) => format!("refused: {reason}"),
+            None => "accepted".to_owned(),
+        },
+    }
+}
+
+/// Checks for recent contact with a valid leader. A leader keeps receiving its own pings for a while after it has lost
+/// its majority, so the age of its last quorum acknowledgement also counts.
+pub(crate) fn leader_check(context: &ClusterContext) -> Check {
+    let data_plane = context.data_plane.get();
+    let contact_age = context.leader_contact_age();
+    let quorum_ack_age = context
+        .consensus
+        .get()
+        .and_then(|consensus| consensus.quorum_ack_age());
+    let contact_age = contact_age.map(|age| age.max(quorum_ack_age.unwrap_or_default()));
+    let age_max = data_plane.map_or(Duration::ZERO, |data_plane| {
+        data_plane.ready_contact_age_max()
+    });
+    Check {
+        name: "leader",
+        ok: contact_age.is_some_and(|age| age <= age_max),
+        found: match contact_age {
+            Some(age) => format!(
+                "last contact with a majority-backed leader {} ms ago",
+                age.as_millis()
+            ),
+            None => "no contact with a leader since startup".to_owned(),
+        },
+    }
+}
+
+/// The number of entries that this node has not applied, among those that it knows to be committed or applied by the
+/// leader.
+fn apply_lag(context: &ClusterContext) -> u64 {
+    let Some(consensus) = context.consensus.get() else {
+        return 0;
+    };
+    let applied = consensus.metrics().applied.unwrap_or_default();
+    let leader = context
+        .active_leader()
+        .and_then(|leader| context.member_table.get(leader));
+    let leader_index = leader
+        .map_or(0, |(report, _)| report.applied)
+        .max(consensus.committed());
+    leader_index.saturating_sub(applied)
+}
+
+/// Returns why all nodes reply `OUT_OF_MEMORY` to puts, or `None` if puts are accepted.
+pub(crate) fn puts_refused_reason(
+    context: &ClusterContext,
+    server: &ServerView,
+    capacity: CapacityLimits,
+) -> Option<String> {
+    if !server.puts_refused {
+        let consensus = context.consensus.get();
+        if consensus.is_some_and(|raft| raft.with_machine(trellis_queue::Machine::is_memory_full)) {
+            return Some(
+                "memory: jobs and managed queues have reached the capacity of the smallest member"
+                    .to_owned(),
+            );
+        }
+        // The limits are all zero while the node is starting, which does not mean that they are reached.
+        return (capacity != CapacityLimits::default()).then(|| capacity.reached_limit(server))?;
+    }
+    let low_disk = context.low_disk_voters.lock();
+    let names: Vec<&str> = low_disk.values().map(String::as_str).collect();
+    Some(match names.is_empty() {
+        true => "disk: a majority of nodes is about to run low on space".to_owned(),
+        false => format!("disk: low on space: {}", names.join(", ")),
+    })
+}

@@ -1,0 +1,162 @@
+//! The latest report of each member, which the leader distributes to all nodes.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use trellis_consensus::time;
+use trellis_types::{Epoch, NodeId};
+
+use crate::{DiskSpace, startup::hello::DurableProgress};
+
+/// What is known about one member from its reports and, on the leader, from Raft.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MemberReport {
+    /// The progress that the member's disk must hold at least.
+    pub durable: DurableProgress,
+    /// The member's last applied index.
+    pub applied: u64,
+    /// The space on the member's volume.
+    pub disk: DiskSpace,
+    /// The highest feature level that the member's binary supports, or 0 if it has not reported one.
+    pub level: u32,
+    /// The version of the member's binary.
+    pub version: String,
+    /// The peer address in the member's configuration.
+    pub address: String,
+    /// Whether the member is quarantined.
+    pub quarantined: bool,
+    /// The feature level that a caller on the member is waiting for, or 0. The leader does not distribute this field.
+    pub requested_level: u32,
+    /// The number of jobs that fit in the member's memory, or 0 if it has not reported that.
+    pub jobs_max: u64,
+    /// The member's TLS mode for peer connections: `off`, `both` or `required`. Empty if it has not reported one.
+    pub peer_tls: String,
+    /// Why the member has fallen back to plaintext with a peer. Empty if it has not.
+    pub tls_error: String,
+}
+
+/// The latest report of each member, with the time at which it was made.
+///
+/// Every node keeps a table, so that any of them can tell from a hello that a member has started from a stale data
+/// directory (design 12.5). A row's durable progress never decreases, and its other fields follow the newest report.
+/// The table is kept only in memory.
+#[derive(Debug, Default)]
+pub(crate) struct MemberTable {
+    rows: Mutex<BTreeMap<NodeId, (MemberReport, Instant)>>,
+}
+
+impl MemberTable {
+    /// Merges in a report that was `age` old when it arrived.
+    pub(crate) fn update(&self, node: NodeId, report: MemberReport, age: Duration) {
+        let now = time::now();
+        let reported_at = now.checked_sub(age).unwrap_or(now);
+        let mut rows = self.rows.lock();
+        match rows.get_mut(&node) {
+            None => {
+                rows.insert(node, (report, reported_at));
+            }
+            Some((old, old_reported_at)) => {
+                let durable = max_progress(old.durable, report.durable);
+                if reported_at >= *old_reported_at {
+                    (*old, *old_reported_at) = (report, reported_at);
+                }
+                old.durable = durable;
+            }
+        }
+    }
+
+    /// Returns the progress that the disk of `node` must hold at least, or zeros if nothing is known.
+    pub(crate) fn durable_progress(&self, node: NodeId) -> DurableProgress {
+        self.rows
+            .lock()
+            .get(&node)
+            .map(|(report, _)| report.durable)
+            .unwrap_or_default()
+    }
+
+    /// Returns the report of `node` and its age.
+    pub(crate) fn get(&self, node: NodeId) -> Option<(MemberReport, Duration)> {
+        self.rows
+            .lock()
+            .get(&node)
+            .map(|(report, reported_at)| (report.clone(), time::since(*reported_at)))
+    }
+
+    /// Whether the latest report of `node` is at most `age_max` old.
+    pub(crate) fn has_report_within(&self, node: NodeId, age_max: Duration) -> bool {
+        let rows = self.rows.lock();
+        rows.get(&node)
+            .is_some_and(|(_, reported_at)| time::since(*reported_at) <= age_max)
+    }
+
+    /// Returns all reports with their ages.
+    pub(crate) fn all(&self) -> Vec<(NodeId, MemberReport, Duration)> {
+        let rows = self.rows.lock();
+        rows.iter()
+            .map(|(node, (report, reported_at))| (*node, report.clone(), time::since(*reported_at)))
+            .collect()
+    }
+
+    /// Drops the nodes for which `keep` returns false, so that the table is bounded by the membership.
+    pub(crate) fn retain(&self, keep: impl Fn(NodeId) -> bool) {
+        self.rows.lock().retain(|node, _| keep(*node));
+    }
+}
+
+fn max_progress(old: DurableProgress, new: DurableProgress) -> DurableProgress {
+    DurableProgress {
+        epoch: Epoch(old.epoch.0.max(new.epoch.0)),
+        term: old.term.max(new.term),
+        flushed: old.flushed.max(new.flushed),
+    }
+}
+
+/// The result of probing a member that is not live.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MemberProbe {
+    /// Why the member is not live, as a message for the operator.
+    pub(crate) reason: String,
+    /// Whether the member's process responded to the probe.
+    pub(crate) responds: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(epoch: u64, flushed: u64, free: u64) -> MemberReport {
+        MemberReport {
+            durable: DurableProgress {
+                epoch: Epoch(epoch),
+                term: 1,
+                flushed,
+            },
+            disk: DiskSpace { free, total: 100 },
+            ..MemberReport::default()
+        }
+    }
+
+    #[test]
+    fn durable_progress_never_decreases_and_other_fields_follow_the_newest_report() {
+        let table = MemberTable::default();
+        table.update(NodeId(1), report(3, 50, 10), Duration::ZERO);
+        table.update(NodeId(1), report(2, 70, 99), Duration::from_secs(5));
+        let (row, _) = table.get(NodeId(1)).unwrap_or_default();
+        assert_eq!(
+            row.durable,
+            DurableProgress {
+                epoch: Epoch(3),
+                term: 1,
+                flushed: 70
+            }
+        );
+        assert_eq!(row.disk.free, 10, "the second report was older");
+        assert_eq!(
+            table.durable_progress(NodeId(2)),
+            DurableProgress::default()
+        );
+    }
+}

@@ -1,0 +1,18 @@
+//! Health reporting.
+//!
+//! Every node sends the leader a report twice a second, and receives the table of all members' reports in return
+//! (`reports`, `member_table`). The rest builds on that table:
+//!
+//! - `checks`, `status` and `tls` describe the node to probes and operators.
+//! - `digests` and `divergence` detect replicas whose states differ.
+//!
+//! `stall` detects a log writer or `apply` that makes no progress. See design 9 to 11.
+
+pub(crate) mod checks;
+pub(crate) mod digests;
+pub(crate) mod divergence;
+pub(crate) mod member_table;
+pub(crate) mod reports;
+pub(crate) mod stall;
+pub(crate) mod status;
+mod tls;

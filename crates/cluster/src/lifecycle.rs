@@ -1,0 +1,37 @@
+//! How far a node's startup and drain have progressed.
+
+use crate::FatalError;
+
+/// How far the node's startup has progressed. The strings say what it is waiting for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The node has no log entry, and is creating or looking for a cluster.
+    Bootstrapping(String),
+    /// The node is asking its peers whether it may participate.
+    Hello(String),
+    /// The node participates in Raft.
+    Running,
+    /// The node must stop. This stage is final.
+    Stopped(FatalError),
+}
+
+/// The progress of a graceful drain.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DrainProgress {
+    /// A description of the current step, or `None` if no graceful drain has started.
+    pub(crate) step: Option<String>,
+    /// Whether the other voters would have no majority without this node. It then remains eligible as the leader.
+    pub(crate) is_needed: bool,
+}
+
+impl DrainProgress {
+    /// Marks the drain as started. Returns `false` if it had already started.
+    pub(crate) fn try_start(&mut self) -> bool {
+        let first = self.step.is_none();
+        if first {
+            self.step = Some("begins".to_owned());
+            self.is_needed = true;
+        }
+        first
+    }
+}

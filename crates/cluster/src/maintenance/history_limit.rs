@@ -1,0 +1,150 @@
+//! The leader's maintenance of message history (ADR 0019).
+//!
+//! The leader limits history to the disk space that jobs do not need. It also records the cluster ID in the state
+//! machine, which marks a gap in the history when a restore or recovery has changed that ID.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use tracing::warn;
+use trellis_consensus::{Consensus, time};
+use trellis_queue::{LeaderCommand, Setting};
+use trellis_types::NodeId;
+
+use super::disk::{DiskSpace, DiskThreshold};
+use crate::{ClusterContext, membership::admin, timeouts::DISK_REPORT_AGE_MAX};
+
+/// How long a member may take to remove its old state after it has installed a snapshot.
+const CLEANUP_TIME: Duration = Duration::from_secs(60);
+
+/// The spare space is divided by this to get the most that history may use. Its files briefly take several times its
+/// size, because a compaction copies them while a snapshot still refers to the old ones.
+const SPARE_SPACE_DIVISOR: u64 = 4;
+
+/// The history limit is rounded down to a multiple of this.
+const LIMIT_STEP_BYTES: u64 = 1024 * 1024;
+
+#[derive(Default)]
+pub(crate) struct HistoryLimiter {
+    /// When each member last needed a snapshot.
+    needed_snapshot: BTreeMap<NodeId, Instant>,
+}
+
+impl HistoryLimiter {
+    /// Proposes a new history limit or cluster ID if one is needed. The leader calls this periodically.
+    pub(crate) async fn update(&mut self, context: &ClusterContext, consensus: &Consensus) {
+        let cluster = context.cluster().map(|cluster| (cluster.0 as u64).max(1));
+        let (is_new_cluster, (history_bytes, current_limit), job_bytes) =
+            consensus.with_machine(|machine| {
+                let is_new =
+                    machine.records_faults() && Some(machine.history_cluster_id()) != cluster;
+                (is_new, machine.history_bytes(), machine.server().job_bytes)
+            });
+        let disks = self.voter_disks(context, consensus);
+        let mut settings = Vec::new();
+        settings.extend(
+            cluster
+                .filter(|_| is_new_cluster)
+                .map(Setting::HistoryClusterId),
+        );
+        // Set no limit before there is any history, because the cluster may still be below feature level 3.
+        if history_bytes > 0 || current_limit.is_some() {
+            // One command deletes a limited number of segments, so an unchanged limit is proposed again while history
+            // exceeds it.
+            let unfinished = current_limit.filter(|limit| history_bytes > *limit);
+            let limit =
+                new_limit(context.disk_threshold, &disks, job_bytes, current_limit).or(unfinished);
+            if let Some(limit) = limit.filter(|limit| *limit < history_bytes) {
+                warn!(
+                    kept = history_bytes,
+                    limit, "deleting the oldest message history for lack of disk space"
+                );
+            }
+            settings.extend(limit.map(Setting::HistoryBytesMax));
+        }
+        if settings.is_empty() {
+            return;
+        }
+        let commands = settings.into_iter().map(LeaderCommand::Set).collect();
+        if let Err(error) = admin::propose(context, commands).await {
+            warn!(
+                error,
+                "cannot update the settings of message history; will retry"
+            );
+        }
+    }
+
+    /// Returns the recently reported disks of the voters. It skips those that need or have just installed a snapshot,
+    /// because they are using the space that the limit reserves for it.
+    fn voter_disks(&mut self, context: &ClusterContext, consensus: &Consensus) -> Vec<DiskSpace> {
+        let (membership, metrics) = (consensus.membership(), consensus.metrics());
+        let lagging = metrics.peers.iter().filter(|peer| {
+            let reported = || context.member_table.durable_progress(peer.node).flushed;
+            Some(peer.matched.unwrap_or_else(reported)) < metrics.purged
+        });
+        self.needed_snapshot
+            .extend(lagging.map(|peer| (peer.node, time::now())));
+        self.needed_snapshot
+            .retain(|_, last_needed| time::since(*last_needed) < CLEANUP_TIME);
+        let voters = membership.all_voters().into_iter();
+        voters
+            .filter(|id| !self.needed_snapshot.contains_key(id))
+            .filter_map(|id| context.member_table.get(id))
+            .filter(|(_, age)| *age <= DISK_REPORT_AGE_MAX)
+            .filter_map(|(report, _)| report.disk.if_known())
+            .collect()
+    }
+}
+
+/// Returns a new history limit, unless `current_limit` still suits these disks.
+///
+/// The *spare space* is the smallest free space above the threshold, minus the size of the jobs' bodies. History
+/// therefore shrinks as jobs fill a disk, is gone before a put is refused, and leaves space for a snapshot. A new limit
+/// is three quarters of the allowed size, so that small changes in free space do not change it again.
+fn new_limit(
+    threshold: DiskThreshold,
+    disks: &[DiskSpace],
+    job_bytes: u64,
+    current_limit: Option<u64>,
+) -> Option<u64> {
+    let free = disks
+        .iter()
+        .map(|space| space.free.saturating_sub(threshold.recovery_bytes(*space)));
+    let allowed = free.min()?.saturating_sub(job_bytes) / SPARE_SPACE_DIVISOR;
+    let fits =
+        |limit: u64| limit <= allowed && allowed / 2 <= limit.saturating_add(LIMIT_STEP_BYTES);
+    (!current_limit.is_some_and(fits))
+        .then_some(allowed / 4 * 3 / LIMIT_STEP_BYTES * LIMIT_STEP_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_is_limited_by_the_least_free_space() {
+        const MIB: u64 = 1024 * 1024;
+        let space = |free| DiskSpace {
+            free: free * MIB,
+            total: 100_000 * MIB,
+        };
+        // A disk needs 1,280 MiB free to be clear of the threshold, and a snapshot needs 1,000 MiB for the jobs.
+        let limit = |free, current_limit: Option<u64>| {
+            let (disks, current_limit) = (
+                [space(50_000), space(free)],
+                current_limit.map(|value| value * MIB),
+            );
+            new_limit(DiskThreshold::default(), &disks, 1_000 * MIB, current_limit)
+                .map(|value| value / MIB)
+        };
+        assert_eq!(limit(18_280, None), Some(3_000));
+        assert_eq!(limit(14_300, Some(3_000)), None);
+        assert_eq!(limit(26_000, Some(3_000)), None);
+        assert_eq!(limit(10_280, Some(3_000)), Some(1_500));
+        assert_eq!(limit(2_280, Some(1_500)), Some(0));
+        assert_eq!(limit(2_284, Some(0)), None);
+        assert_eq!(limit(2_680, Some(0)), Some(75));
+    }
+}

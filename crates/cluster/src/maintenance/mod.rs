@@ -1,0 +1,9 @@
+//! Background maintenance: snapshots, log purges, low disk space, stalls and capacity limits. `task` and `stalls` are
+//! the loops, and the other modules hold their rules. See design 10 and 11.
+
+pub(crate) mod capacity;
+pub(crate) mod disk;
+mod history_limit;
+mod snapshot_policy;
+mod stalls;
+pub(crate) mod task;

@@ -1,0 +1,401 @@
+//! Decides when to take a snapshot, when to compact the state, and how far to purge the log. This module does no I/O.
+//!
+//! The decisions are based on bytes, because entries differ in size by four orders of magnitude. A snapshot is normally
+//! taken when the log has grown by both [`SNAPSHOT_LOG_BYTES_MIN`] and half the state's size. It is taken sooner if the
+//! log exceeds its share of the volume, the disk is low, or a lagging member needs a smaller snapshot.
+//!
+//! The log is purged only up to a durable snapshot. A bounded amount before that is retained for lagging members, so
+//! that they can catch up without a snapshot. See design 10.3, 10.10 and 11.5.
+
+use std::{collections::BTreeMap, time::Duration};
+
+/// The log must grow by more than this before a regular snapshot is taken, unless the volume is small.
+pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 * 1024 * 1024;
+
+/// The minimum time between two regular snapshots.
+pub(crate) const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(60);
+
+/// The minimum time between snapshots when one is urgent: the log exceeds its share of the volume, the disk is low, or
+/// a peer needs a smaller snapshot.
+pub(crate) const SNAPSHOT_INTERVAL_URGENT: Duration = Duration::from_secs(2);
+
+/// The stored state may exceed twice the size of its live data by this much before it counts as mostly garbage.
+const GARBAGE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// A snapshot is urgent when the log since the last one exceeds the volume's size divided by this.
+const LOG_SHARE_DIVISOR: u64 = 8;
+
+/// The most log that is retained for lagging members although a snapshot covers it.
+pub(crate) const RETAINED_LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// Remembers the snapshots, compactions and purges that it has requested. Times are durations since the node's start.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotPolicy {
+    last_started: Option<Duration>,
+    /// The applied index and job bytes at each requested snapshot, from the newest durable one on. Some requests have
+    /// no effect, because only one snapshot is built at a time.
+    requested: BTreeMap<u64, u64>,
+    /// When the last compaction started, and the job bytes at that time.
+    last_compaction: Option<(Duration, u64)>,
+    purged: u64,
+}
+
+/// The measurements that the policy decides from.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StorageView {
+    /// The time since the node's start.
+    pub(crate) now: Duration,
+    /// The size of the log after the newest durable snapshot.
+    pub(crate) log_bytes: u64,
+    /// The size of the stored state.
+    pub(crate) state_bytes: u64,
+    /// The last applied index.
+    pub(crate) applied: u64,
+    /// The last index in the newest durable snapshot, or 0 if there is none.
+    pub(crate) snapshot_index: u64,
+    /// The lowest matched index among the members for which log is retained, or `None` if there are no such members.
+    pub(crate) min_matched: Option<u64>,
+    /// The highest index up to which a purge leaves [`StorageView::retained_log_bytes`] of log. `None` if the log is no
+    /// larger than that.
+    pub(crate) retention_index: Option<u64>,
+    /// The size of the volume, or 0 if it is unknown.
+    pub(crate) volume_bytes: u64,
+    /// Whether this node is low on disk space. A snapshot is then taken regardless of the log's size.
+    pub(crate) low_on_disk: bool,
+    /// Whether message history has reached half its limit, and so is being deleted for lack of disk space or soon will
+    /// be.
+    pub(crate) limits_history: bool,
+    /// The approximate size of the live data: jobs and message history.
+    pub(crate) job_bytes: u64,
+    /// Whether this node is the leader, and a reporting member needs a snapshot or, being excluded, will need one. That
+    /// member's disk may be too small for the current snapshot, but large enough for one without the jobs deleted
+    /// since.
+    pub(crate) peer_needs_snapshot: bool,
+}
+
+impl StorageView {
+    /// The log's share of the volume, in bytes.
+    fn log_bytes_max(&self) -> u64 {
+        match self.volume_bytes {
+            0 => u64::MAX,
+            volume_bytes => volume_bytes / LOG_SHARE_DIVISOR,
+        }
+    }
+
+    /// The bytes of log to retain for lagging members: 1/16 of the volume, or 1/64 if it is low, up to
+    /// [`RETAINED_LOG_BYTES_MAX`].
+    pub(crate) fn retained_log_bytes(volume_bytes: u64, low_on_disk: bool) -> u64 {
+        let divisor = if low_on_disk {
+            8 * LOG_SHARE_DIVISOR
+        } else {
+            2 * LOG_SHARE_DIVISOR
+        };
+        match volume_bytes {
+            0 => RETAINED_LOG_BYTES_MAX,
+            volume_bytes => RETAINED_LOG_BYTES_MAX.min(volume_bytes / divisor),
+        }
+    }
+}
+
+impl SnapshotPolicy {
+    /// Whether to take a snapshot now. If so, the policy assumes that the caller starts one.
+    pub(crate) fn should_snapshot(&mut self, view: &StorageView) -> bool {
+        let log_bytes_max = view.log_bytes_max();
+        let log_is_large = view.log_bytes
+            > SNAPSHOT_LOG_BYTES_MIN
+                .max(view.state_bytes / 2)
+                .min(log_bytes_max);
+        let has_new_entries = view.applied > view.snapshot_index;
+        let newest = self.requested.range(..=view.snapshot_index).next_back();
+        let newest = newest.map(|(index, job_bytes)| (*index, *job_bytes));
+        if let Some((index, _)) = newest {
+            self.requested = self.requested.split_off(&index);
+        }
+        // The contents of a snapshot from before this process started are unknown, so a new one is assumed to be
+        // smaller.
+        let is_smaller = newest.is_none_or(|(_, job_bytes)| view.job_bytes < job_bytes / 2);
+        let refresh_for_peer = view.peer_needs_snapshot && has_new_entries && is_smaller;
+        let urgent = view.log_bytes > log_bytes_max
+            || (view.low_on_disk && has_new_entries)
+            || refresh_for_peer;
+        let interval = match urgent {
+            true => SNAPSHOT_INTERVAL_URGENT,
+            false => SNAPSHOT_INTERVAL_MIN,
+        };
+        if self
+            .last_started
+            .is_some_and(|last_started| view.now < last_started + interval)
+        {
+            return false;
+        }
+        // A low disk triggers a snapshot even without new entries, because this function cannot tell what has become
+        // purgeable meanwhile.
+        let due = (log_is_large && has_new_entries) || refresh_for_peer || view.low_on_disk;
+        if due {
+            self.last_started = Some(view.now);
+            self.requested.insert(view.applied, view.job_bytes);
+        }
+        due
+    }
+
+    /// Whether to compact the state now, which frees the space of deleted jobs and makes later snapshots smaller. If
+    /// so, the policy assumes that the caller starts the compaction.
+    ///
+    /// It compacts if a peer needs a snapshot and the state is mostly garbage. It also compacts to free space, if the
+    /// disk is low, or if history is being limited and the state is mostly garbage. That requires that an eighth of the
+    /// live data has been deleted since the last compaction, or a minute has passed.
+    pub(crate) fn should_compact(&mut self, view: &StorageView) -> bool {
+        let is_worth_it = self
+            .last_compaction
+            .is_none_or(|(last_started, job_bytes)| {
+                view.job_bytes < job_bytes - job_bytes / 8
+                    || view.now >= last_started + SNAPSHOT_INTERVAL_MIN
+            });
+        let is_mostly_garbage = view.state_bytes > 2 * view.job_bytes + GARBAGE_BYTES_MAX
+            && self.last_compaction.is_none_or(|(last_started, _)| {
+                view.now >= last_started + SNAPSHOT_INTERVAL_URGENT
+            });
+        let needs_space = view.low_on_disk || (view.limits_history && is_mostly_garbage);
+        let due = (needs_space && is_worth_it) || (view.peer_needs_snapshot && is_mostly_garbage);
+        if due {
+            self.last_compaction = Some((view.now, view.job_bytes));
+        }
+        due
+    }
+
+    /// Returns the index up to which the log may be purged, if it is higher than the last one returned.
+    pub(crate) fn next_purge_index(&mut self, view: &StorageView) -> Option<u64> {
+        let purge_limit = match view.min_matched {
+            // Entries before the retained bytes are purged even if a member still lacks them.
+            Some(min_matched) => min_matched.max(view.retention_index.unwrap_or(0)),
+            None => u64::MAX,
+        };
+        let upto = view.snapshot_index.min(purge_limit);
+        (upto > self.purged).then(|| {
+            self.purged = upto;
+            upto
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1024 * 1024;
+
+    /// Returns a view at `seconds` with `entries` entries of 1 MiB each, and no snapshot.
+    fn view_at(seconds: u64, entries: u64) -> StorageView {
+        StorageView {
+            now: Duration::from_secs(seconds),
+            log_bytes: entries * MIB,
+            applied: entries,
+            retention_index: entries.checked_sub(256).filter(|index| *index > 0),
+            ..StorageView::default()
+        }
+    }
+
+    #[test]
+    fn a_snapshot_is_taken_after_256_mib_of_log() {
+        let mut policy = SnapshotPolicy::default();
+        assert!(!policy.should_snapshot(&view_at(1, 256)));
+        assert!(policy.should_snapshot(&view_at(2, 257)));
+        assert!(
+            !policy.should_snapshot(&view_at(3, 257)),
+            "it is being taken"
+        );
+        let taken = |view: StorageView| StorageView {
+            snapshot_index: 257,
+            log_bytes: view.log_bytes - 257 * MIB,
+            ..view
+        };
+        assert!(!policy.should_snapshot(&taken(view_at(100, 513))));
+        assert!(
+            policy.should_snapshot(&taken(view_at(101, 514))),
+            "the next one follows after the same growth"
+        );
+    }
+
+    #[test]
+    fn a_large_state_is_saved_less_often() {
+        let mut policy = SnapshotPolicy::default();
+        let large = |view: StorageView| StorageView {
+            state_bytes: 2_000 * MIB,
+            ..view
+        };
+        assert!(!policy.should_snapshot(&large(view_at(1, 1_000))));
+        assert!(policy.should_snapshot(&large(view_at(2, 1_001))));
+    }
+
+    #[test]
+    fn snapshots_are_a_minute_apart() {
+        let mut policy = SnapshotPolicy::default();
+        assert!(policy.should_snapshot(&view_at(1, 300)));
+        assert!(!policy.should_snapshot(&view_at(60, 3_000)));
+        assert!(policy.should_snapshot(&view_at(61, 3_000)));
+    }
+
+    #[test]
+    fn a_low_disk_triggers_a_snapshot_whatever_the_log_size() {
+        let mut policy = SnapshotPolicy::default();
+        let low = |view| StorageView {
+            low_on_disk: true,
+            ..view
+        };
+        assert!(policy.should_snapshot(&low(view_at(1, 1))));
+        assert!(
+            !policy.should_snapshot(&low(view_at(2, 1))),
+            "it is being taken"
+        );
+        assert!(
+            policy.should_snapshot(&low(view_at(3, 2))),
+            "new entries make a snapshot urgent"
+        );
+        let saved = |view| StorageView {
+            snapshot_index: 2,
+            ..low(view)
+        };
+        assert!(
+            !policy.should_snapshot(&saved(view_at(62, 2))),
+            "without new entries, snapshots are a minute apart"
+        );
+        assert!(policy.should_snapshot(&saved(view_at(63, 2))));
+    }
+
+    #[test]
+    fn a_lagging_peer_gets_a_new_snapshot_once_half_the_jobs_are_deleted() {
+        let mut policy = SnapshotPolicy::default();
+        let mut should_snapshot = |seconds, job_bytes, snapshot_index| {
+            policy.should_snapshot(&StorageView {
+                peer_needs_snapshot: true,
+                job_bytes,
+                snapshot_index,
+                ..view_at(seconds, seconds)
+            })
+        };
+        assert!(
+            should_snapshot(1, 800, 0),
+            "the size of the old snapshot is unknown"
+        );
+        assert!(
+            !should_snapshot(3, 400, 1),
+            "the peer may be receiving the existing snapshot"
+        );
+        assert!(should_snapshot(4, 399, 1));
+        assert!(
+            !should_snapshot(5, 0, 1),
+            "urgent snapshots are two seconds apart"
+        );
+        assert!(should_snapshot(6, 0, 1), "the last request had no effect");
+        assert!(!should_snapshot(100, 0, 6));
+    }
+
+    #[test]
+    fn a_small_volume_limits_the_log() {
+        let mut policy = SnapshotPolicy::default();
+        let small = |view| StorageView {
+            volume_bytes: 1_024 * MIB,
+            ..view
+        };
+        assert!(!policy.should_snapshot(&small(view_at(1, 128))));
+        assert!(policy.should_snapshot(&small(view_at(1, 129))));
+        assert!(!policy.should_snapshot(&small(view_at(2, 200))));
+        assert!(
+            policy.should_snapshot(&small(view_at(3, 200))),
+            "a fast-growing log does not wait a minute"
+        );
+        assert_eq!(
+            StorageView::retained_log_bytes(1_024 * MIB, false),
+            64 * MIB
+        );
+        assert_eq!(
+            StorageView::retained_log_bytes(1 << 40, true),
+            RETAINED_LOG_BYTES_MAX
+        );
+    }
+
+    #[test]
+    fn a_low_disk_is_compacted_after_enough_deletions_or_a_minute() {
+        let mut policy = SnapshotPolicy::default();
+        let mut compacts = |seconds, job_bytes, low_on_disk| {
+            policy.should_compact(&StorageView {
+                job_bytes,
+                low_on_disk,
+                ..view_at(seconds, 1)
+            })
+        };
+        assert!(!compacts(1, 800, false));
+        assert!(compacts(2, 800, true));
+        assert!(!compacts(3, 700, true), "too few jobs were deleted");
+        assert!(compacts(4, 699, true));
+        assert!(!compacts(63, 690, true));
+        assert!(compacts(64, 690, true), "a minute later it may be worth it");
+        assert!(compacts(65, 0, true));
+        assert!(!compacts(66, 0, true));
+    }
+
+    #[test]
+    fn garbage_is_compacted_when_a_peer_needs_a_snapshot() {
+        let mut policy = SnapshotPolicy::default();
+        let mut compacts = |seconds, peer_needs_snapshot, state_bytes: u64| {
+            policy.should_compact(&StorageView {
+                job_bytes: 100 * 1024 * 1024,
+                state_bytes: state_bytes * 1024 * 1024,
+                peer_needs_snapshot,
+                ..view_at(seconds, 1)
+            })
+        };
+        assert!(!compacts(1, false, 900), "no peer needs a snapshot");
+        assert!(!compacts(1, true, 204), "about half of the state is live");
+        assert!(compacts(1, true, 205));
+        assert!(
+            !compacts(2, true, 205),
+            "the last compaction may still be running"
+        );
+        assert!(compacts(3, true, 205));
+    }
+
+    #[test]
+    fn the_log_is_purged_only_up_to_the_snapshot() {
+        let mut policy = SnapshotPolicy::default();
+        assert_eq!(policy.next_purge_index(&view_at(1, 900)), None);
+        let saved = StorageView {
+            snapshot_index: 500,
+            ..view_at(2, 900)
+        };
+        assert_eq!(policy.next_purge_index(&saved), Some(500));
+        assert_eq!(
+            policy.next_purge_index(&saved),
+            None,
+            "the same index is not returned twice"
+        );
+    }
+
+    #[test]
+    fn log_is_retained_for_a_lagging_member_up_to_a_limit() {
+        let lagging = |min_matched| StorageView {
+            snapshot_index: 890,
+            min_matched: Some(min_matched),
+            ..view_at(2, 900)
+        };
+        let purge_index =
+            |min_matched| SnapshotPolicy::default().next_purge_index(&lagging(min_matched));
+        assert_eq!(
+            purge_index(800),
+            Some(800),
+            "the 100 MiB that the member lacks are retained"
+        );
+        assert_eq!(purge_index(3), Some(644), "at most 256 MiB are retained");
+        assert_eq!(purge_index(899), Some(890), "it has caught up");
+    }
+
+    #[test]
+    fn no_log_is_retained_without_live_members() {
+        let mut policy = SnapshotPolicy::default();
+        let view = StorageView {
+            snapshot_index: 890,
+            ..view_at(2, 900)
+        };
+        assert_eq!(policy.next_purge_index(&view), Some(890));
+    }
+}

@@ -1,0 +1,438 @@
+//! The periodic maintenance that every node runs.
+//!
+//! There are two independent loops. One checks for a stalled log writer or `apply`, and transfers leadership if it
+//! finds one. The other maintains storage:
+//!
+//! - It transfers leadership if this node is quarantined or should be excluded for lack of disk space.
+//! - It decides whether this node is excluded, and how many bytes of entries it accepts until the next check.
+//! - On the leader, it updates the replicated "puts refused" flag, the capacity limits and the history limit.
+//! - It triggers snapshots, compactions and log purges.
+//!
+//! The rules are in `StallDetector`, [`DiskMonitor`], [`CapacityLimits`] and [`SnapshotPolicy`]. This module supplies
+//! their inputs and carries out the results. See design 10.7, 10.10 and 11.5.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    task::JoinHandle,
+    time::{MissedTickBehavior, interval},
+};
+use tracing::{info, warn};
+use trellis_consensus::{Consensus, Position, blocking, time};
+use trellis_queue::{LeaderCommand, Setting};
+use trellis_types::NodeId;
+
+use super::{
+    capacity::CapacityLimits,
+    disk::{DiskMonitor, DiskSpace, RECLAIM_GRACE, grace_budget, write_budget},
+    history_limit::HistoryLimiter,
+    snapshot_policy::{SnapshotPolicy, StorageView},
+    stalls::watch_stalls,
+};
+use crate::{
+    ClusterContext,
+    health::member_table::MemberReport,
+    lifecycle::Stage,
+    membership::{admin, view::cluster_view},
+    timeouts::{DISK_REPORT_AGE_MAX, LIVE_REPORT_AGE_MAX},
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The approximate disk space that a job takes in addition to its body.
+const JOB_OVERHEAD_BYTES: u64 = 128;
+
+/// Runs both maintenance loops. Never returns.
+///
+/// The stall check has its own loop, because storage maintenance writes and proposes. A hung disk would block it
+/// exactly when the check is needed.
+pub(crate) async fn run_maintenance(context: Arc<ClusterContext>, consensus: Consensus) {
+    tokio::join!(
+        watch_stalls(&context, &consensus, CHECK_INTERVAL),
+        maintain_storage(Arc::clone(&context), consensus.clone())
+    );
+}
+
+async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
+    let mut maintenance = Maintenance {
+        policy: SnapshotPolicy::default(),
+        disk_monitor: DiskMonitor::default(),
+        compaction: None,
+        low_on_disk: false,
+        low_disk_periods: BTreeMap::new(),
+        leader_since: None,
+        written_membership: None,
+        context,
+        consensus,
+    };
+    let mut history_limiter = HistoryLimiter::default();
+    let mut ticks = interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        *maintenance.context.last_heartbeat.lock() = time::now();
+        if *maintenance.context.stage.borrow() != Stage::Running {
+            continue;
+        }
+        maintenance.step_down_if_unfit().await;
+        maintenance.check_disks().await;
+        maintenance.update_capacity_limits().await;
+        if maintenance.leader_since.is_some() {
+            history_limiter
+                .update(&maintenance.context, &maintenance.consensus)
+                .await;
+        }
+        maintenance.snapshot_and_purge().await;
+        maintenance.update_member_list().await;
+    }
+}
+
+/// The state of the storage maintenance loop.
+struct Maintenance {
+    policy: SnapshotPolicy,
+    disk_monitor: DiskMonitor,
+    /// The most recently started compaction, which may still be running.
+    compaction: Option<JoinHandle<()>>,
+    /// Whether this node is low on disk space.
+    low_on_disk: bool,
+    /// The voters that are low on disk space while a majority has space.
+    low_disk_periods: BTreeMap<NodeId, LowDiskPeriod>,
+    /// When this loop first saw the node as a valid leader, or `None` if it is not one.
+    leader_since: Option<Instant>,
+    /// The log position of the membership that was last written to the data directory's member list.
+    written_membership: Option<Position>,
+    context: Arc<ClusterContext>,
+    consensus: Consensus,
+}
+
+/// The start of a period in which a voter is low on disk space, as this node observed it.
+struct LowDiskPeriod {
+    since: Instant,
+    /// This node's last log index at the start.
+    index: Option<u64>,
+    /// The approximate log size after `index` at the start. It is the baseline for counting the bytes accepted since.
+    bytes: u64,
+}
+
+impl Maintenance {
+    /// Rewrites the member list in the data directory if the membership has changed.
+    async fn update_member_list(&mut self) {
+        let membership = self.context.membership();
+        if membership.position.is_none() || membership.position == self.written_membership {
+            return;
+        }
+        self.written_membership = membership.position;
+        let (disk, local_id) = (self.context.disk.clone(), self.context.id());
+        let result = blocking(move || disk.write_member_list(&membership, local_id)).await;
+        if let Err(error) = result {
+            // There is no retry before the next membership change. The log, not this list, is authoritative.
+            warn!(%error, "cannot write the member list");
+        }
+    }
+
+    /// Transfers leadership if this node is quarantined or should be excluded, and another voter can take over. Until
+    /// then it keeps ordering the log, which does not depend on its state.
+    async fn step_down_if_unfit(&mut self) {
+        let Self {
+            context, consensus, ..
+        } = self;
+        let is_unfit = context.quarantine_reason.get().is_some()
+            || self.disk_monitor.should_exclude(context.id());
+        if !is_unfit || consensus.role().borrow().leader_term().is_none() {
+            return;
+        }
+        let cluster_view = cluster_view(context, consensus);
+        if let Some(to) = cluster_view.transferee(None)
+            && let Err(error) = admin::transfer_to(context, consensus, to).await
+        {
+            warn!(refused = %error, "this node is quarantined or low on disk space, but cannot transfer leadership");
+        }
+    }
+
+    /// Updates whether this node is excluded, and its write budget. The leader also updates the cluster's write budget
+    /// and the "puts refused" flag.
+    async fn check_disks(&mut self) {
+        let Self {
+            context,
+            consensus,
+            disk_monitor,
+            ..
+        } = self;
+        let (threshold, local_id) = (context.disk_threshold, context.id());
+        let membership = consensus.membership();
+        let rows: Vec<_> = membership
+            .all_voters()
+            .into_iter()
+            .map(|id| {
+                let row = context.member_table.get(id);
+                (id, row.filter(|(_, age)| *age <= DISK_REPORT_AGE_MAX))
+            })
+            .collect();
+        let voters: Vec<_> = rows
+            .iter()
+            .map(|(id, row)| (*id, row.as_ref().map(|(report, _)| report.disk)))
+            .collect();
+        if disk_monitor.update(threshold, &voters) {
+            let name = |id: &NodeId| Some((*id, membership.members.get(id)?.name.clone()));
+            let low_voters: BTreeMap<_, _> =
+                disk_monitor.low_voters().iter().filter_map(name).collect();
+            if low_voters.is_empty() {
+                info!("all nodes have enough disk space again");
+            } else {
+                let nodes = low_voters.values().cloned().collect::<Vec<_>>().join(", ");
+                warn!(
+                    nodes,
+                    puts_refused = disk_monitor.refuses_puts(),
+                    "low on disk space"
+                );
+            }
+            *context.low_disk_voters.lock() = low_voters;
+        }
+        self.low_disk_periods
+            .retain(|id, _| disk_monitor.should_exclude(*id));
+        for id in disk_monitor
+            .low_voters()
+            .iter()
+            .filter(|id| disk_monitor.should_exclude(**id))
+        {
+            self.low_disk_periods.entry(*id).or_insert_with(|| {
+                let index = consensus.metrics().last_log;
+                LowDiskPeriod {
+                    since: time::now(),
+                    index,
+                    bytes: context.disk.log_bytes_after(index),
+                }
+            });
+        }
+        // The inputs of a node's write budget: its reported disk space, and the bytes of entries that it may have
+        // accepted since.
+        let budget = |report: &MemberReport| {
+            let since = context.disk.log_bytes_after(Some(report.applied));
+            (report.disk, since)
+        };
+        let own_report = context
+            .member_table
+            .get(local_id)
+            .map(|(report, _)| report)
+            .unwrap_or_default();
+        self.low_on_disk = threshold.is_low(own_report.disk, self.low_on_disk);
+        let grace = self.low_disk_periods.get(&local_id).map(|period| {
+            // A purge lowers the count of accepted bytes, but must not reopen a grace period that has ended.
+            if context.excluded.load(Ordering::Relaxed) {
+                return 0;
+            }
+            let accepted = context
+                .disk
+                .log_bytes_after(period.index)
+                .saturating_sub(period.bytes);
+            grace_budget(
+                threshold,
+                own_report.disk,
+                time::since(period.since),
+                accepted,
+            )
+        });
+        context.set_excluded(grace == Some(0));
+        let own_budget = if grace.is_some() {
+            0
+        } else if disk_monitor.refuses_puts() {
+            // Puts are refused and this node is needed, so it accepts all entries. The reserve exists for this case.
+            u64::MAX
+        } else {
+            write_budget(threshold, &[budget(&own_report)]).max(1)
+        };
+        consensus.set_append_quota(grace.unwrap_or(own_budget));
+
+        if context.leader_term().is_none() {
+            self.leader_since = None;
+            return;
+        }
+        let since = *self.leader_since.get_or_insert_with(time::now);
+        if time::since(since) < LIVE_REPORT_AGE_MAX {
+            // This node has only just become the leader, so some reports may be missing.
+            return;
+        }
+        let voter_usage: Vec<_> = rows
+            .iter()
+            .map(|(_, row)| match row {
+                Some((report, _)) => budget(report),
+                None => (DiskSpace::default(), u64::MAX),
+            })
+            .collect();
+        // The leader stores every entry that it proposes, so its own budget also applies until it has transferred
+        // leadership.
+        let budget = write_budget(threshold, &voter_usage).min(own_budget);
+        if let Some(data_plane) = context.data_plane.get() {
+            data_plane.set_write_budget(budget);
+        }
+        let wanted = disk_monitor.refuses_puts() || budget == 0;
+        let current = consensus.with_machine(|machine| machine.server().puts_refused);
+        if wanted != current {
+            info!(
+                wanted,
+                "changing whether puts are refused for lack of disk space"
+            );
+            let command = vec![LeaderCommand::Set(Setting::PutsRefused(wanted))];
+            if let Err(error) = admin::propose(context, command).await {
+                warn!(
+                    error,
+                    wanted, "cannot change whether puts are refused; will retry"
+                );
+            }
+        }
+    }
+
+    /// On the leader, adjusts the capacity limits to the members' reports. Every member must be able to load all jobs
+    /// into memory, and a majority must be able to store their bodies.
+    async fn update_capacity_limits(&self) {
+        let Self {
+            context, consensus, ..
+        } = self;
+        let all_could_report = self
+            .leader_since
+            .is_some_and(|since| time::since(since) >= LIVE_REPORT_AGE_MAX);
+        if !all_could_report {
+            return;
+        }
+        let membership = consensus.membership();
+        let rows = |ids: BTreeSet<NodeId>| -> Vec<Option<MemberReport>> {
+            let row = |id| Some(context.member_table.get(id)?.0);
+            ids.into_iter().map(row).collect()
+        };
+        let members = rows(membership.members.keys().copied().collect());
+        let voters = rows(membership.all_voters());
+        let current = consensus.with_machine(CapacityLimits::from_machine);
+        let wanted = current.for_members(context.disk_threshold, &members, &voters);
+        let mut commands = Vec::new();
+        if wanted.jobs != current.jobs {
+            commands.push(LeaderCommand::Set(Setting::JobsMax(wanted.jobs)));
+        }
+        if wanted.tubes != current.tubes {
+            commands.push(LeaderCommand::Set(Setting::TubesMax(wanted.tubes)));
+        }
+        if wanted.job_bytes != current.job_bytes {
+            commands.push(LeaderCommand::Set(Setting::JobBytesMax(wanted.job_bytes)));
+        }
+        if !commands.is_empty() {
+            info!(?wanted, "updating the cluster's capacity limits");
+            if let Err(error) = admin::propose(context, commands).await {
+                warn!(
+                    error,
+                    "cannot update the cluster's capacity limits; will retry"
+                );
+            }
+        }
+    }
+
+    async fn snapshot_and_purge(&mut self) {
+        let view = self.storage_view();
+        if self.policy.should_snapshot(&view) {
+            info!(
+                applied = view.applied,
+                short_of_disk = view.low_on_disk,
+                "taking a snapshot"
+            );
+            self.consensus.trigger_snapshot().await;
+        }
+        if self.compaction.as_ref().is_none_or(JoinHandle::is_finished)
+            && self.policy.should_compact(&view)
+        {
+            let disk = self.context.disk.clone();
+            self.compaction = Some(tokio::spawn(async move {
+                if let Err(error) = blocking(move || disk.compact()).await {
+                    warn!(%error, "compaction failed");
+                }
+            }));
+        }
+        if let Some(upto) = self.policy.next_purge_index(&view) {
+            info!(upto, "purging log entries covered by the snapshot");
+            self.consensus.purge(upto).await;
+        }
+    }
+
+    fn storage_view(&self) -> StorageView {
+        let Self {
+            context,
+            consensus,
+            low_on_disk,
+            ..
+        } = self;
+        let metrics = consensus.metrics();
+        let membership = consensus.membership();
+        // Log is retained for members with a recent report, unless they have been low on disk space for the whole grace
+        // period. Such a member catches up when it has space again, from a snapshot if necessary.
+        let is_live = |id: NodeId| {
+            context
+                .member_table
+                .has_report_within(id, LIVE_REPORT_AGE_MAX)
+                && self
+                    .low_disk_periods
+                    .get(&id)
+                    .is_none_or(|period| time::since(period.since) < RECLAIM_GRACE)
+        };
+        // A member that may have no space for a snapshot in addition to its state can only catch up from the log, so
+        // log is retained for it even while it is down. A member that has not reported is assumed to have a disk like
+        // this node's.
+        let state_bytes = context.disk.state_bytes();
+        let disk = |id| {
+            context
+                .member_table
+                .get(id)
+                .and_then(|(report, _)| report.disk.if_known())
+        };
+        let depends_on_log = |id: NodeId| {
+            let space = disk(id).or_else(|| disk(context.id())).unwrap_or_default();
+            space.free / 2 < state_bytes && !self.disk_monitor.should_exclude(id)
+        };
+        let retains_log_for =
+            |id: &&NodeId| **id != context.id() && (is_live(**id) || depends_on_log(**id));
+        let matched = membership.members.keys().filter(retains_log_for).map(|id| {
+            let peer = metrics.peers.iter().find(|peer| peer.node == *id);
+            let matched = peer.and_then(|peer| peer.matched);
+            matched.unwrap_or_else(|| context.member_table.durable_progress(*id).flushed)
+        });
+        let snapshot = metrics.snapshot.map(|position| position.index);
+        // openraft sends a snapshot to any member that lacks a purged entry.
+        let purged = metrics.purged.unwrap_or_default();
+        let needs_snapshot = metrics.peers.iter().any(|peer| {
+            context
+                .member_table
+                .has_report_within(peer.node, LIVE_REPORT_AGE_MAX)
+                && peer.matched.unwrap_or_default() < purged
+        });
+        let any_excluded =
+            !self.disk_monitor.refuses_puts() && !self.disk_monitor.low_voters().is_empty();
+        let own_row = context.member_table.get(context.id());
+        let volume_bytes = own_row.map_or(0, |(report, _)| report.disk.total);
+        let (job_total, limits_history) = consensus.with_machine(|machine| {
+            let server = machine.server();
+            let job_total = server.ready + server.reserved + server.delayed + server.buried;
+            let (history_bytes, limit) = machine.history_bytes();
+            (
+                server.job_bytes + job_total * JOB_OVERHEAD_BYTES + history_bytes,
+                limit.is_some_and(|limit| history_bytes >= limit / 2),
+            )
+        });
+        StorageView {
+            now: time::since(context.started_at),
+            log_bytes: context.disk.log_bytes_after(snapshot),
+            retention_index: context
+                .disk
+                .log_index_keeping(StorageView::retained_log_bytes(volume_bytes, *low_on_disk)),
+            state_bytes,
+            applied: metrics.applied.unwrap_or_default(),
+            snapshot_index: snapshot.unwrap_or_default(),
+            min_matched: matched.min(),
+            volume_bytes,
+            low_on_disk: *low_on_disk,
+            job_bytes: job_total,
+            limits_history,
+            peer_needs_snapshot: context.leader_term().is_some()
+                && (needs_snapshot || any_excluded),
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Executes the requests of operators and joining nodes: adding and removing members, and transferring leadership.
+//!
+//! Any node accepts a request and forwards it to the leader. There, `change_lock` serializes additions and removals
+//! with the steps of the `reconcile` task.
+
+use std::sync::Arc;
+
+use tokio::time::timeout;
+use tonic::Status;
+use tracing::{info, warn};
+use trellis_consensus::{Consensus, Member};
+use trellis_queue::LeaderCommand;
+use trellis_rpc::pb;
+use trellis_types::NodeId;
+
+use super::{plan::MembershipError, probe::no_leader_reason, view::cluster_view};
+use crate::{
+    AdminError, ClusterContext, convert,
+    peer_client::{self, CallError, ForwardError, describe_rpc_error, forward_to_leader},
+    timeouts::{CHANGE_TIMEOUT, TRANSFER_TIMEOUT},
+};
+
+/// The result of an administrative request. On success it holds a message for the operator.
+pub(crate) type AdminResult = Result<String, AdminError>;
+
+impl From<MembershipError> for AdminError {
+    fn from(error: MembershipError) -> Self {
+        let retryable = matches!(
+            error,
+            MembershipError::JoinInProgress(_)
+                | MembershipError::NameTaken { .. }
+                | MembershipError::NoMajority { .. }
+        );
+        Self {
+            reason: error.to_string(),
+            retryable,
+        }
+    }
+}
+
+/// Converts the result of a request into its reply.
+pub fn change_reply(result: AdminResult) -> pb::ChangeReply {
+    match result {
+        Ok(message) => pb::ChangeReply {
+            summary: message,
+            error: None,
+            retryable: false,
+        },
+        Err(AdminError { reason, retryable }) => pb::ChangeReply {
+            summary: String::new(),
+            error: Some(reason),
+            retryable,
+        },
+    }
+}
+
+/// Returns the reply to a request that needs a leader while there is none.
+pub fn no_leader_reply(context: &ClusterContext) -> pb::ChangeReply {
+    change_reply(Err(AdminError::retryable(no_leader_reason(context))))
+}
+
+/// Executes the change if this node is the leader, and otherwise forwards it to the leader.
+pub(crate) async fn execute_or_forward(
+    context: &Arc<ClusterContext>,
+    request: pb::ChangeRequest,
+) -> Result<pb::ChangeReply, Status> {
+    use pb::change_request::Change;
+    if context.leader_term().is_some() {
+        return Ok(change_reply(match request.change {
+            Some(Change::Add(address)) => invite(context, &address).await,
+            Some(Change::Remove(pb::change_request::Removal { member, force })) => {
+                remove(context, &member, force).await
+            }
+            Some(Change::TransferLeader(to)) => transfer_leadership(context, &to).await,
+            None => Err(AdminError::permanent(
+                "this version does not support the requested change; upgrade the node",
+            )),
+        }));
+    }
+    let forwarded = forward_to_leader(
+        context,
+        request.hops_left,
+        |mut leader, hops_left| async move {
+            leader
+                .change(pb::ChangeRequest {
+                    hops_left,
+                    ..request
+                })
+                .await
+        },
+    );
+    match forwarded.await {
+        Ok(reply) => Ok(reply),
+        Err(ForwardError::NoLeader) => Ok(no_leader_reply(context)),
+        Err(ForwardError::Failed(status)) => Err(status),
+        Err(ForwardError::TimedOut(address)) => Ok(change_reply(Err(AdminError::retryable(
+            format!("the leader at {address} does not respond"),
+        )))),
+    }
+}
+
+fn require_consensus(context: &ClusterContext) -> Result<&Consensus, AdminError> {
+    let consensus = context.consensus.get();
+    consensus.ok_or_else(|| AdminError::retryable("this node is still starting"))
+}
+
+/// Adds a joining node as a learner. The `reconcile` task promotes it later.
+pub(crate) async fn add_learner(
+    context: &Arc<ClusterContext>,
+    candidate: Member,
+    level: u32,
+) -> AdminResult {
+    let consensus = require_consensus(context)?;
+    let _guard = context.change_lock.lock().await;
+    let cluster_view = cluster_view(context, consensus);
+    let retired = context.is_retired(candidate.id);
+    let Member { id, name, .. } = candidate.clone();
+    if cluster_view.check_join(&candidate, level, retired)? {
+        return Ok(format!("{name} ({id}) is already a member"));
+    }
+    if cluster_view.membership.voters.len() > 1 {
+        return Err(AdminError::retryable(
+            "another membership change is in progress",
+        ));
+    }
+    await_commit(consensus.add_learner(candidate)).await?;
+    info!(%id, name, "added a learner");
+    Ok(format!("added {name} ({id}) as a learner"))
+}
+
+/// Invites the node at `address`, which then sends its own join request.
+async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
+    let cluster = context
+        .cluster()
+        .ok_or_else(|| AdminError::retryable("this node is not bound to a cluster"))?;
+    // The invited node can send its request to any of these members, which forwards it to the leader.
+    let via: Vec<String> = context
+        .membership()
+        .members
+        .into_values()
+        .map(|member| member.address)
+        .collect();
+    let request = pb::InviteRequest {
+        cluster: convert::encode_cluster_id(cluster),
+        via,
+    };
+    let call = peer_client::call(
+        &context.peers,
+        NodeId::default(),
+        address,
+        TRANSFER_TIMEOUT,
+        |mut peer| async move { peer.invite(request).await },
+    );
+    let pb::InviteReply { node, name, error } = match call.await {
+        Ok(reply) => reply,
+        Err(CallError::Failed(status)) => {
+            return Err(AdminError::retryable(format!(
+                "no waiting node responds at {address}: {}; expected its peer address (peer_address or peer_listen, \
+                 port 11301 by default)",
+                describe_rpc_error(&status)
+            )));
+        }
+        Err(CallError::TimedOut) => {
+            return Err(AdminError::retryable(format!("{address} does not respond")));
+        }
+    };
+    match error {
+        Some(reason) => Err(AdminError::permanent(reason)),
+        None => Ok(format!("invited {name} ({}) to join", NodeId(node))),
+    }
+}
+
+async fn remove(context: &Arc<ClusterContext>, name_or_id: &str, force: bool) -> AdminResult {
+    let consensus = require_consensus(context)?;
+    let member = {
+        let _guard = context.change_lock.lock().await;
+        let cluster_view = cluster_view(context, consensus);
+        let member = cluster_view.find_member(name_or_id)?;
+        cluster_view.check_remove(&member, force)?;
+        if cluster_view.membership.voters.len() > 1 {
+            return Err(AdminError::retryable(
+                "another membership change is in progress",
+            ));
+        }
+        if member.id != context.id() {
+            await_commit(consensus.remove(member.id)).await?;
+            info!(id = %member.id, name = member.name, "member removed");
+            let commands = vec![LeaderCommand::RetireNode(member.id)];
+            // If this proposal is lost, the `reconcile` task retires the ID.
+            if let Err(error) = propose(context, commands).await {
+                warn!(id = %member.id, error, "the removed member's ID is not recorded as retired yet");
+            }
+            return Ok(format!("removed {} ({})", member.name, member.id));
+        }
+        member
+    };
+    // A leader does not remove itself. It transfers leadership, and the retried request reaches the new leader.
+    transfer_leadership(context, "").await?;
+    Err(AdminError::retryable(format!(
+        "{} was the leader and has transferred leadership; repeat the request to remove it",
+        member.name
+    )))
+}
+
+/// Transfers leadership to the named voter or, if `name_or_id` is empty, to the reachable voter with the least lag.
+pub(crate) async fn transfer_leadership(
+    context: &Arc<ClusterContext>,
+    name_or_id: &str,
+) -> AdminResult {
+    let consensus = require_consensus(context)?;
+    let cluster_view = cluster_view(context, consensus);
+    let requested = match name_or_id {
+        "" => None,
+        name => Some(cluster_view.find_member(name)?),
+    };
+    if requested
+        .as_ref()
+        .is_some_and(|member| member.id == context.id())
+    {
+        return Ok(format!("{} is already the leader", context.name()));
+    }
+    let to = cluster_view
+        .transferee(requested.as_ref().map(|member| member.id))
+        .ok_or_else(|| {
+            AdminError::retryable(match &requested {
+                Some(member) => format!("{} is not a reachable voter", member.name),
+                None => "no other voter is reachable".to_owned(),
+            })
+        })?;
+    transfer_to(context, consensus, to).await
+}
+
+/// Starts a leadership transfer to `to`, and waits until this node follows another leader. Fails if that leader is not
+/// `to`, or after [`TRANSFER_TIMEOUT`].
+pub(crate) async fn transfer_to(
+    context: &ClusterContext,
+    consensus: &Consensus,
+    to: NodeId,
+) -> AdminResult {
+    let name = match context.membership().members.remove(&to) {
+        Some(member) => member.name,
+        None => to.to_string(),
+    };
+    let mut role = consensus.role();
+    let transfer = async {
+        consensus
+            .transfer_leader(to)
+            .await
+            .map_err(|error| error.to_string())?;
+        let new_role = role
+            .wait_for(|role| role.followed_leader().is_some())
+            .await
+            .map_err(|_| "consensus has stopped".to_owned())?;
+        match new_role.followed_leader() {
+            Some(leader) if leader != to => Err(format!("node {leader} became the leader instead")),
+            _ => Ok(()),
+        }
+    };
+    match timeout(TRANSFER_TIMEOUT, transfer).await {
+        Ok(Ok(())) => {
+            info!(to = name, "leadership transferred");
+            Ok(format!("{name} is now the leader"))
+        }
+        Ok(Err(reason)) => Err(AdminError::retryable(format!(
+            "{name} could not take over: {reason}"
+        ))),
+        Err(_) => Err(AdminError::retryable(format!(
+            "{name} did not take over in time"
+        ))),
+    }
+}
+
+/// Waits up to [`CHANGE_TIMEOUT`] for a membership change to commit. Every failure is retryable.
+pub(crate) async fn await_commit<E: std::fmt::Display>(
+    change: impl Future<Output = Result<(), E>>,
+) -> Result<(), AdminError> {
+    match timeout(CHANGE_TIMEOUT, change).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(error)) => Err(AdminError::retryable(error.to_string())),
+        Err(_) => Err(AdminError::retryable(
+            "timed out waiting for a majority; the change may still take effect",
+        )),
+    }
+}
+
+/// Proposes `commands` as the leader, and waits up to [`CHANGE_TIMEOUT`] until they are applied.
+pub async fn propose(context: &ClusterContext, commands: Vec<LeaderCommand>) -> Result<(), String> {
+    let data_plane = context
+        .data_plane
+        .get()
+        .ok_or("this node is still starting")?;
+    match timeout(CHANGE_TIMEOUT, data_plane.propose(commands)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error),
+        Err(_) => Err("timed out waiting for a majority".to_owned()),
+    }
+}

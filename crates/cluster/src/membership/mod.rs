@@ -1,0 +1,8 @@
+//! Changes to the membership of a running cluster. `plan` decides from the leader's `view`, `reconcile` carries out its
+//! steps, and `admin` executes the requests of operators and joining nodes. See design 12.4.
+
+pub(crate) mod admin;
+pub(crate) mod plan;
+pub(crate) mod probe;
+pub(crate) mod reconcile;
+pub(crate) mod view;

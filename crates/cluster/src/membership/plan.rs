@@ -1,0 +1,442 @@
+//! The leader's decisions about membership, as pure functions of a [`ClusterView`].
+//!
+//! A node first joins as a learner ([`ClusterView::check_join`]). The leader then calls [`next_step`] repeatedly and
+//! carries out one step at a time, until the learner is a voter. No plan is stored: each step follows from the current
+//! view, so a new leader continues an interrupted change.
+//!
+//! A member is *dead* if it is not live and has no open incarnation, so that it cannot be serving clients. A learner
+//! with the name of a dead voter is that voter's *replacement*. One joint change promotes the replacement and removes
+//! the dead voter, so the number of voters stays the same.
+//!
+//! Invariants:
+//! - A name is given to a new ID only if every member with that name is dead.
+//! - A learner is promoted only if it is live, has caught up and is not quarantined. The other voters must be live too,
+//!   with the exception below.
+//! - New nodes join one at a time. A replacement does not wait for another learner, nor for a dead voter whose own
+//!   replacement is ready, because either would deadlock (ADR 0006).
+//! - A voter is not removed merely because it is unreachable.
+//!
+//! See design 12.4.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trellis_consensus::{Member, Membership};
+use trellis_types::NodeId;
+
+/// The number of entries that a learner may lack when it is promoted. This is about one commit round of a busy cluster,
+/// so the new voter does not delay commits.
+pub(crate) const PROMOTION_LAG_MAX: u64 = 64;
+
+/// The leader's view of one member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MemberView {
+    /// Whether the member answers the leader's pings or, for a learner, sends reports. Always true for the leader
+    /// itself.
+    pub live: bool,
+    /// Whether the member has recently acknowledged a Raft message.
+    pub acknowledges: bool,
+    /// Whether the state machine has an open incarnation for the member, which may then still be serving clients.
+    pub has_open_incarnation: bool,
+    /// The number of entries by which the member trails the leader's log, if known.
+    pub lag: Option<u64>,
+    /// The highest feature level that the member's binary supports, if it has reported one.
+    pub level: Option<u32>,
+    /// The peer address in the member's current configuration, if it has reported one.
+    pub address: Option<String>,
+    /// Whether the member is quarantined. It must then not become the leader or be promoted.
+    pub quarantined: bool,
+}
+
+/// The inputs of the leader's membership decisions. It is a plain value, so that tests can construct one.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClusterView {
+    /// The ID of this node, which is the leader.
+    pub leader: NodeId,
+    /// The latest membership in the log, committed or not.
+    pub membership: Membership,
+    /// Nothing is known about a member that has no entry here.
+    pub member_views: BTreeMap<NodeId, MemberView>,
+    /// The replicated feature level.
+    pub level: u32,
+    /// The highest feature level that a node has requested, or that all members have supported for long enough. 0 if
+    /// there is none.
+    pub target_level: u32,
+    /// The IDs of the nodes that have had an incarnation and are not retired. Those that are no longer members still
+    /// need to be retired.
+    pub unretired: BTreeSet<NodeId>,
+}
+
+/// One step that the leader takes to bring the membership up to date.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MembershipStep {
+    /// Complete a joint configuration that an interrupted change has left.
+    FinishJoint,
+    /// Record that the ID of a former member must never be used again.
+    Retire(NodeId),
+    /// Record the member's new peer address.
+    UpdateAddress(Member),
+    /// Promote a learner and remove the dead voter with the same name, in one joint change.
+    Replace {
+        /// The voter to remove.
+        dead: NodeId,
+        /// The learner to promote.
+        new: NodeId,
+    },
+    /// Promote the learner to voter.
+    Promote(NodeId),
+    /// Remove a dead learner whose name a newer learner has taken.
+    RemoveLearner(NodeId),
+    /// Raise the feature level to this one, which every member supports.
+    RaiseLevel(u32),
+    /// There is nothing to do now. Each message says why a learner cannot be promoted yet.
+    Idle(Vec<String>),
+}
+
+/// Returns the next step. The caller completes it before it asks again, so changes do not overlap.
+///
+/// The feature level rises only while there is no learner, so that it does not change during a membership change. See
+/// design 12 and 13.
+pub(crate) fn next_step(cluster_view: &ClusterView) -> MembershipStep {
+    let membership = &cluster_view.membership;
+    if membership.voters.len() > 1 {
+        return MembershipStep::FinishJoint;
+    }
+    let voters = membership.voters.first().cloned().unwrap_or_default();
+    let is_removed = |id: &&NodeId| !membership.members.contains_key(id);
+    if let Some(id) = cluster_view.unretired.iter().find(is_removed) {
+        return MembershipStep::Retire(*id);
+    }
+    if let Some(moved) = membership
+        .members
+        .values()
+        .find_map(|member| cluster_view.with_new_address(member))
+    {
+        return MembershipStep::UpdateAddress(moved);
+    }
+    let learners: Vec<&Member> = membership
+        .members
+        .values()
+        .filter(|member| !voters.contains(&member.id))
+        .collect();
+    let mut waiting = Vec::new();
+    for learner in &learners {
+        let is_newer_learner = |other: &&&Member| {
+            other.name == learner.name
+                && other.id != learner.id
+                && cluster_view.may_be_alive(other.id)
+        };
+        if !cluster_view.may_be_alive(learner.id)
+            && learners.iter().any(|other| is_newer_learner(&other))
+        {
+            return MembershipStep::RemoveLearner(learner.id);
+        }
+        match cluster_view.promotion_step(learner, &voters) {
+            Ok(step) => return step,
+            Err(reason) => waiting.push(reason),
+        }
+    }
+    if learners.is_empty()
+        && let Some(level) = cluster_view.next_level()
+    {
+        return MembershipStep::RaiseLevel(level);
+    }
+    MembershipStep::Idle(waiting)
+}
+
+/// Why the leader refuses a membership change. The message tells the operator what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MembershipError {
+    #[error("no member has the name or ID {0:?}; see `trellis member list`")]
+    UnknownMember(String),
+    /// The named node is still a learner, and new nodes join one at a time.
+    #[error("{0} is still joining the cluster: wait for it, or remove it first")]
+    JoinInProgress(String),
+    /// A member with the same name may still be alive.
+    #[error(
+        "the name {name:?} belongs to node {owner}, which is running or whose lease has not expired yet; wait, or \
+         give the new node a different name"
+    )]
+    NameTaken {
+        name: String,
+        /// The member that has the name.
+        owner: NodeId,
+    },
+    /// The ID belongs to a node that was removed.
+    #[error(
+        "node {0} was removed from the cluster and its ID cannot be reused; start it with an empty data directory"
+    )]
+    Retired(NodeId),
+    /// The joining node's binary does not support the cluster's feature level.
+    #[error(
+        "the cluster uses feature level {cluster}, but node {node} supports only level {supported}; upgrade that node"
+    )]
+    TooOld {
+        node: NodeId,
+        /// The highest feature level that the node supports.
+        supported: u32,
+        /// The cluster's feature level.
+        cluster: u32,
+    },
+    /// The removal would leave no voter.
+    #[error("{0} is the only voter and cannot be removed")]
+    LastVoter(String),
+    /// After the removal, the live voters would not be a majority.
+    #[error(
+        "without {name}, the cluster would need {needed} of its {remaining} voters, but only {reachable} are reachable; \
+         restart the others first"
+    )]
+    NoMajority {
+        /// The name of the member to remove.
+        name: String,
+        /// The size of a majority of the remaining voters.
+        needed: usize,
+        /// The number of remaining voters.
+        remaining: usize,
+        /// The number of remaining voters that are live.
+        reachable: usize,
+    },
+    /// The removal would leave two voters, and the failure of either would stop the cluster.
+    #[error(
+        "removing {0} would leave two voters, which tolerate no failure; pass `--force` if you are scaling down to \
+         one node"
+    )]
+    NoFaultTolerance(String),
+}
+
+/// Finds a member by name or ID. If a voter and its replacement share the name, this returns the voter.
+pub(crate) fn find_member<'a>(membership: &'a Membership, name_or_id: &str) -> Option<&'a Member> {
+    let members = membership.members.values();
+    let found = members
+        .filter(|candidate| candidate.name == name_or_id || candidate.id.to_string() == name_or_id);
+    // If only learners match, this picks the one with the lowest ID.
+    found.min_by_key(|member| !membership.is_voter(member.id))
+}
+
+impl ClusterView {
+    /// Checks whether `candidate`, whose binary supports the feature level `level`, may be added as a learner. Returns
+    /// `Ok(true)` if it is already a member.
+    pub(crate) fn check_join(
+        &self,
+        candidate: &Member,
+        level: u32,
+        retired: bool,
+    ) -> Result<bool, MembershipError> {
+        if retired {
+            return Err(MembershipError::Retired(candidate.id));
+        }
+        if self.membership.members.contains_key(&candidate.id) {
+            return Ok(true);
+        }
+        if level < self.level {
+            let (node, cluster) = (candidate.id, self.level);
+            return Err(MembershipError::TooOld {
+                node,
+                supported: level,
+                cluster,
+            });
+        }
+        let same_name = self.membership.members.values();
+        let same_name = same_name.filter(|member| member.name == candidate.name);
+        let mut replaces = false;
+        for member in same_name {
+            if self.may_be_alive(member.id) {
+                let (name, owner) = (member.name.clone(), member.id);
+                return Err(MembershipError::NameTaken { name, owner });
+            }
+            replaces |= self.is_voter(member.id);
+        }
+        // A new node waits while a learner with another name exists. A replacement for a voter does not wait, because
+        // that learner may itself be waiting for the dead voter.
+        let mut others = self.membership.members.values();
+        let joining =
+            others.find(|member| !self.is_voter(member.id) && member.name != candidate.name);
+        match joining {
+            Some(joining) if !replaces => {
+                Err(MembershipError::JoinInProgress(joining.name.clone()))
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// Finds a member by name, or by its ID in sixteen hexadecimal digits.
+    pub(crate) fn find_member(&self, name_or_id: &str) -> Result<Member, MembershipError> {
+        find_member(&self.membership, name_or_id)
+            .cloned()
+            .ok_or_else(|| MembershipError::UnknownMember(name_or_id.to_owned()))
+    }
+
+    /// Checks whether an operator may remove `member`. `force` allows a removal that leaves two voters.
+    pub(crate) fn check_remove(&self, member: &Member, force: bool) -> Result<(), MembershipError> {
+        let name = member.name.clone();
+        for voters in &self.membership.voters {
+            if !voters.contains(&member.id) {
+                continue;
+            }
+            let remaining: Vec<&NodeId> = voters.iter().filter(|id| **id != member.id).collect();
+            if remaining.is_empty() {
+                return Err(MembershipError::LastVoter(name));
+            }
+            let reachable = remaining.iter().filter(|id| self.is_live(***id)).count();
+            let needed = remaining.len() / 2 + 1;
+            if reachable < needed {
+                let remaining = remaining.len();
+                return Err(MembershipError::NoMajority {
+                    name,
+                    needed,
+                    remaining,
+                    reachable,
+                });
+            }
+            // Removing an unreachable voter needs no `force`: the cluster already tolerates no further failure.
+            if remaining.len() == 2 && self.is_live(member.id) && !force {
+                return Err(MembershipError::NoFaultTolerance(name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Chooses the target of a leadership transfer: the voter with the least lag, or `requested` if given. The target
+    /// must acknowledge Raft messages and must not be quarantined.
+    pub(crate) fn transferee(&self, requested: Option<NodeId>) -> Option<NodeId> {
+        let voters = self.membership.voters.last()?;
+        voters
+            .iter()
+            .filter(|id| **id != self.leader && self.member_view(**id).acknowledges)
+            .filter(|id| !self.member_view(**id).quarantined)
+            .filter(|id| requested.is_none_or(|requested| requested == **id))
+            .min_by_key(|id| self.member_view(**id).lag.unwrap_or(u64::MAX))
+            .copied()
+    }
+
+    fn member_view(&self, id: NodeId) -> MemberView {
+        self.member_views.get(&id).cloned().unwrap_or_default()
+    }
+
+    /// Returns the member with its reported address, if that address is not in the membership yet.
+    fn with_new_address(&self, member: &Member) -> Option<Member> {
+        let address = self.member_views.get(&member.id)?.address.clone()?;
+        // An address that is already in the membership is either unchanged, or belongs to another member and must be a
+        // mistake.
+        let mut others = self.membership.members.values();
+        let taken = others.any(|other| other.address == address);
+        (!taken).then(|| Member {
+            address,
+            ..member.clone()
+        })
+    }
+
+    fn is_live(&self, id: NodeId) -> bool {
+        id == self.leader || self.member_view(id).live
+    }
+
+    fn is_voter(&self, id: NodeId) -> bool {
+        self.membership.is_voter(id)
+    }
+
+    /// Whether `voter` is dead, and a learner with its name is live, has caught up and is not quarantined.
+    fn has_ready_replacement(&self, voter: NodeId) -> bool {
+        let Some(dead) = self.membership.members.get(&voter) else {
+            return false;
+        };
+        let is_ready = |learner: &Member| {
+            let member_view = self.member_view(learner.id);
+            let caught_up = member_view.lag.is_some_and(|lag| lag <= PROMOTION_LAG_MAX);
+            member_view.live && !member_view.quarantined && caught_up
+        };
+        let mut others = self.membership.members.values();
+        !self.may_be_alive(voter)
+            && others
+                .any(|other| other.name == dead.name && !self.is_voter(other.id) && is_ready(other))
+    }
+
+    /// Whether the member is live or still has an open incarnation, and so may be serving clients. Otherwise it is
+    /// dead.
+    fn may_be_alive(&self, id: NodeId) -> bool {
+        self.is_live(id) || self.member_view(id).has_open_incarnation
+    }
+
+    /// Returns the step that makes `learner` a voter, or a message that says what it is waiting for.
+    fn promotion_step(
+        &self,
+        learner: &Member,
+        voters: &BTreeSet<NodeId>,
+    ) -> Result<MembershipStep, String> {
+        let Member { id, name, .. } = learner;
+        let member_view = self.member_view(*id);
+        if !member_view.live {
+            return Err(format!(
+                "{name} ({id}) is waiting to become a voter, but is unreachable"
+            ));
+        }
+        if member_view.quarantined {
+            return Err(format!("{name} ({id}) is quarantined: rebuild it"));
+        }
+        match member_view.lag {
+            Some(lag) if lag <= PROMOTION_LAG_MAX => {}
+            Some(lag) => return Err(format!("{name} ({id}) is catching up: {lag} entries left")),
+            None => return Err(format!("{name} ({id}) has not acknowledged anything yet")),
+        }
+        let same_name_voter = self
+            .membership
+            .members
+            .values()
+            .find(|member| voters.contains(&member.id) && member.name == *name);
+        let dead = same_name_voter.map(|member| member.id);
+        if let Some(dead) = dead
+            && self.may_be_alive(dead)
+        {
+            return Err(format!(
+                "{name} ({id}) is waiting for the sessions of node {dead} to expire"
+            ));
+        }
+        // A replacement does not wait for another dead voter whose own replacement is ready. Otherwise the two
+        // replacements would wait for each other.
+        let is_being_replaced = |voter| dead.is_some() && self.has_ready_replacement(voter);
+        let unreachable: Vec<String> = voters
+            .iter()
+            .filter(|voter| Some(**voter) != dead && !self.is_live(**voter))
+            .filter(|voter| !is_being_replaced(**voter))
+            .map(|voter| match self.membership.members.get(voter) {
+                Some(member) => member.name.clone(),
+                None => voter.to_string(),
+            })
+            .collect();
+        if !unreachable.is_empty() {
+            return Err(format!(
+                "{name} ({id}) can become a voter only while all other voters are reachable: waiting for {}; if a \
+                 voter is permanently lost, run `trellis member remove {}`",
+                unreachable.join(", "),
+                unreachable[0]
+            ));
+        }
+        Ok(match dead {
+            Some(dead) => MembershipStep::Replace { dead, new: *id },
+            None => MembershipStep::Promote(*id),
+        })
+    }
+
+    /// Returns the feature level to raise the cluster to, if any. A new cluster, at level 0, takes the highest that all
+    /// members support. An upgraded cluster rises only as far as `target_level`, so that until then a downgrade remains
+    /// possible.
+    fn next_level(&self) -> Option<u32> {
+        let common = self.common_level()?;
+        let next = match self.level {
+            0 => common,
+            _ => common.min(self.target_level),
+        };
+        (next > self.level).then_some(next)
+    }
+
+    /// The highest feature level that every member supports, or `None` if a member has not reported its level.
+    fn common_level(&self) -> Option<u32> {
+        let levels = self
+            .membership
+            .members
+            .keys()
+            .map(|id| self.member_view(*id).level);
+        levels.collect::<Option<Vec<u32>>>()?.into_iter().min()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,114 @@
+//! The leader's reconciliation loop for the membership.
+//!
+//! Every [`RECONCILE_INTERVAL`], the leader builds a `ClusterView` from Raft's metrics, the state machine and the
+//! members' reports, and carries out the step that [`next_step`] returns. This loop promotes learners, replaces dead
+//! voters, retires the IDs of removed nodes, records new addresses and raises the feature level. It holds `change_lock`
+//! during a step, so that no addition or removal overlaps with it.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use tokio::time::sleep;
+use tracing::{info, warn};
+use trellis_consensus::Consensus;
+use trellis_queue::{LeaderCommand, Setting};
+use trellis_types::NodeId;
+
+use super::{
+    admin::{await_commit, propose},
+    plan::{MembershipStep, next_step},
+    view::cluster_view,
+};
+use crate::{AdminError, ClusterContext};
+
+/// The delay after a failed step.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Carries out one membership step at a time while this node is the leader. Never returns.
+pub(crate) async fn reconcile_membership(context: Arc<ClusterContext>, consensus: Consensus) {
+    loop {
+        sleep(RECONCILE_INTERVAL).await;
+        if context.leader_term().is_none() {
+            context.waiting_learners.lock().clear();
+            continue;
+        }
+        let guard = context.change_lock.lock().await;
+        let step = next_step(&cluster_view(&context, &consensus));
+        if let MembershipStep::Idle(waiting) = step {
+            let mut logged = context.waiting_learners.lock();
+            for reason in waiting.iter().filter(|reason| !logged.contains(reason)) {
+                info!(why = reason, "a learner is waiting for promotion");
+            }
+            *logged = waiting;
+            continue;
+        }
+        info!("membership: {step}");
+        let result = match step.clone() {
+            MembershipStep::FinishJoint => await_commit(consensus.finish_joint()).await,
+            MembershipStep::UpdateAddress(member) => {
+                await_commit(consensus.update_member(member)).await
+            }
+            MembershipStep::Replace { dead, new } => {
+                let replaced = await_commit(consensus.replace_voter(Some(dead), new)).await;
+                match replaced {
+                    Ok(()) => retire(&context, dead).await,
+                    error => error,
+                }
+            }
+            MembershipStep::Promote(new) => await_commit(consensus.replace_voter(None, new)).await,
+            MembershipStep::RemoveLearner(learner) => {
+                match await_commit(consensus.remove(learner)).await {
+                    Ok(()) => retire(&context, learner).await,
+                    error => error,
+                }
+            }
+            MembershipStep::Retire(id) => retire(&context, id).await,
+            MembershipStep::RaiseLevel(level) => {
+                let raise = vec![LeaderCommand::Set(Setting::FeatureLevel(level))];
+                propose(&context, raise)
+                    .await
+                    .map_err(AdminError::retryable)
+            }
+            MembershipStep::Idle(_) => Ok(()),
+        };
+        if let Err(error) = result {
+            warn!(refused = %error, "membership change failed, will retry: {step}");
+            drop(guard);
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+impl fmt::Display for MembershipStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::FinishJoint => f.write_str("completing an interrupted change"),
+            Self::Retire(id) => write!(f, "retiring node ID {id}"),
+            Self::UpdateAddress(member) => {
+                write!(
+                    f,
+                    "changing the address of {} ({}) to {}",
+                    member.name, member.id, member.address
+                )
+            }
+            Self::Replace { dead, new } => write!(f, "replacing the failed node {dead} with {new}"),
+            Self::Promote(id) => write!(f, "promoting {id} to voter"),
+            Self::RemoveLearner(id) => {
+                write!(f, "removing {id}, because a newer node has its name")
+            }
+            Self::RaiseLevel(level) => write!(f, "raising the feature level to {level}"),
+            Self::Idle(_) => f.write_str("nothing to do"),
+        }
+    }
+}
+
+/// Records in the log that `id` must never be used again, and drops its report and channels.
+async fn retire(context: &ClusterContext, id: NodeId) -> Result<(), AdminError> {
+    propose(context, vec![LeaderCommand::RetireNode(id)])
+        .await
+        .map_err(AdminError::retryable)?;
+    context.member_table.retain(|member| member != id);
+    context.peers.forget(id);
+    Ok(())
+}

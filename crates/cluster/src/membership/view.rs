@@ -1,0 +1,94 @@
+//! Builds the leader's [`ClusterView`] from Raft's metrics, the state machine and the members' reports.
+
+use std::collections::BTreeSet;
+
+use trellis_consensus::Consensus;
+use trellis_queue::FEATURE_LEVEL;
+use trellis_types::NodeId;
+
+use super::plan::{ClusterView, MemberView};
+use crate::{
+    ClusterContext,
+    timeouts::{LIVE_REPORT_AGE_MAX, QUORUM_ACK_AGE_MAX},
+};
+
+/// Builds the leader's current view of the cluster.
+pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> ClusterView {
+    let membership = consensus.membership();
+    let metrics = consensus.metrics();
+    let last_index = metrics.last_log.unwrap_or_default();
+    let (open, unretired, level) = consensus.with_machine(|machine| {
+        let mut open = BTreeSet::new();
+        let mut unretired = BTreeSet::new();
+        for incarnation in machine.incarnations() {
+            if !machine.is_retired(incarnation.node) {
+                unretired.insert(incarnation.node);
+            }
+            if incarnation.open.is_some() {
+                open.insert(incarnation.node);
+            }
+        }
+        (open, unretired, machine.server().feature_level)
+    });
+    // A request for a feature level counts only while the report that carried it is recent.
+    let requests = context.member_table.all().into_iter();
+    let requests = requests.filter(|(_, _, age)| *age <= LIVE_REPORT_AGE_MAX);
+    let target_level = requests
+        .map(|(_, report, _)| report.requested_level)
+        .chain([
+            context.upgrade.requested_level(),
+            context.upgrade.auto_finish_level(),
+        ])
+        .max();
+    let data_plane = context.data_plane.get();
+    let view_of = |id: NodeId| {
+        if id == context.id() {
+            return MemberView {
+                live: true,
+                acknowledges: true,
+                has_open_incarnation: open.contains(&id),
+                lag: Some(0),
+                level: Some(FEATURE_LEVEL),
+                address: Some(context.address.clone()),
+                quarantined: context.quarantine_reason.get().is_some(),
+            };
+        }
+        let row = context.member_table.get(id);
+        let has_fresh_report = row
+            .as_ref()
+            .is_some_and(|(_, age)| *age <= LIVE_REPORT_AGE_MAX);
+        let progress = metrics.peers.iter().find(|peer| peer.node == id);
+        let matched = progress.and_then(|peer| peer.matched);
+        MemberView {
+            // A learner may have no incarnation yet, so a recent report also makes it live.
+            live: data_plane.is_some_and(|data_plane| data_plane.is_live(id))
+                || (has_fresh_report && !membership.is_voter(id)),
+            acknowledges: progress
+                .and_then(|peer| peer.ack_age)
+                .is_some_and(|age| age <= QUORUM_ACK_AGE_MAX),
+            has_open_incarnation: open.contains(&id),
+            quarantined: row.as_ref().is_some_and(|(report, _)| report.quarantined),
+            lag: matched.map(|index| last_index.saturating_sub(index)),
+            level: row
+                .as_ref()
+                .map(|(report, _)| report.level)
+                .filter(|level| *level > 0),
+            address: row
+                .map(|(report, _)| report.address)
+                .filter(|address| !address.is_empty()),
+        }
+    };
+    let member_views = membership
+        .members
+        .keys()
+        .map(|id| (*id, view_of(*id)))
+        .collect();
+    ClusterView {
+        leader: context.id(),
+        membership,
+        member_views,
+        level,
+        target_level: target_level.unwrap_or_default(),
+        unretired,
+    }
+}

@@ -1,0 +1,284 @@
+//! Handles the calls of the `Peer` service that concern membership and health.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status};
+use tracing::{info, warn};
+use trellis_consensus::{Consensus, Member, time};
+use trellis_queue::FEATURE_LEVEL;
+use trellis_rpc::{BootId, pb};
+use trellis_types::{Epoch, NodeId};
+
+use crate::{
+    ClusterContext,
+    bootstrap::replacement,
+    context::format_cluster_id,
+    convert, fast_election,
+    health::reports,
+    membership::admin,
+    peer_client::{ForwardError, forward_to_leader},
+    startup::{duplicate, hello::DurableProgress, missing},
+};
+
+/// The part of the `Peer` service that does not need the data plane.
+pub struct MembershipService {
+    context: Arc<ClusterContext>,
+}
+
+impl MembershipService {
+    pub fn new(context: Arc<ClusterContext>) -> Self {
+        Self { context }
+    }
+
+    /// Identifies this node, and tells the caller whether it may participate. See design 12.5.
+    pub async fn hello(
+        &self,
+        request: Request<pb::HelloRequest>,
+    ) -> Result<Response<pb::HelloReply>, Status> {
+        let context = &self.context;
+        let request = request.into_inner();
+        let caller = NodeId(request.from);
+        let ours = context.cluster();
+        let theirs = request
+            .cluster
+            .as_deref()
+            .and_then(convert::decode_cluster_id);
+        let is_same_cluster = theirs.is_none() || theirs == ours;
+        if is_same_cluster && caller == context.id() {
+            duplicate::on_hello_from_duplicate(context, &request).await;
+        }
+        let replaced_cluster = context.identity.get().replaced_cluster;
+        if theirs.is_some() && theirs == replaced_cluster {
+            replacement::on_hello_from_old_cluster(context, &request);
+        } else if let (false, Some(theirs), Some(member)) =
+            (is_same_cluster, theirs, request.expected_member.clone())
+        {
+            missing::on_hello_for_member(context, theirs, &member.into(), &request.address);
+        }
+        if !is_same_cluster && ours.is_some() {
+            let (ours, theirs) = (format_cluster_id(ours), format_cluster_id(theirs));
+            warn!(ours, theirs, node = %caller, name = request.name, "handshake from a node of another cluster");
+        }
+        let mut progress = if is_same_cluster {
+            self.durable_progress(caller)
+        } else {
+            DurableProgress::default()
+        };
+        let mut duplicate = None;
+        if theirs.is_some() && theirs == ours && caller != context.id() {
+            let boot_id = BootId(request.boot_id);
+            duplicate = duplicate::find_duplicate(context, caller, boot_id, &request.address).await;
+            if duplicate.is_some() && boot_id == BootId::UNKNOWN {
+                // An older version sends no boot ID and does not understand reports of duplicates. A higher epoch makes
+                // it stop too, because it then considers its data directory stale.
+                progress.epoch.0 += 1;
+            }
+            if duplicate.is_none()
+                && let Some(consensus) = context.consensus.get()
+                && consensus.on_address_announced(caller, &request.address)
+            {
+                let (name, address) = (request.name, request.address);
+                info!(node = %caller, name, address, "a member reported a new address");
+            }
+        }
+        let last_log = context.consensus.get().and_then(Consensus::last_log);
+        Ok(Response::new(pb::HelloReply {
+            from: context.id().0,
+            name: context.name().to_owned(),
+            cluster: ours.map(convert::encode_cluster_id),
+            has_log: context.has_log(),
+            is_leader: context.leader_term().is_some(),
+            leader: context.active_leader().map(|leader| leader.0),
+            membership: Some((&context.membership()).into()),
+            caller_epoch: progress.epoch.0,
+            caller_term: progress.term,
+            caller_flushed: progress.flushed,
+            caller_removed: is_same_cluster && self.is_removed(caller, request.membership_index),
+            clock: context
+                .data_plane
+                .get()
+                .map(|data_plane| data_plane.clock_report()),
+            version: context.version.clone(),
+            boot_id: context.peer_identity().boot_ids().own().0,
+            serving_ms: time::millis(context.serving_time()),
+            duplicate,
+            awaited_members: replacement::awaited_members(context),
+            replaced_cluster: replaced_cluster.map(convert::encode_cluster_id),
+            last_log: last_log.map(Into::into),
+            draining: context.is_draining(),
+        }))
+    }
+
+    /// Binds this node to the initializer's cluster, unless that is not allowed.
+    pub async fn bind(
+        &self,
+        request: Request<pb::BindRequest>,
+    ) -> Result<Response<pb::BindReply>, Status> {
+        let context = &self.context;
+        let request = convert::decode_bind_request(request.into_inner())
+            .ok_or_else(|| Status::invalid_argument("a cluster ID must have 16 bytes"))?;
+        let _guard = context.bind_lock.lock().await;
+        let allowed = context
+            .bootstrap
+            .check_bind(context.has_log(), context.cluster(), &request);
+        let refused = match allowed {
+            Ok(()) => context
+                .bind(request.cluster)
+                .await
+                .err()
+                .map(|error| error.to_string()),
+            Err(cause) => Some(cause.to_string()),
+        };
+        if let Some(refused) = &refused {
+            warn!(from = request.from, cluster = %request.cluster, refused, "refused to bind to a cluster");
+        }
+        let (node, name) = (context.id().0, context.name().to_owned());
+        Ok(Response::new(pb::BindReply {
+            node,
+            name,
+            error: refused,
+            level: FEATURE_LEVEL,
+        }))
+    }
+
+    /// Accepts an invitation to join a cluster, unless this node belongs to one.
+    pub fn invite(
+        &self,
+        request: Request<pb::InviteRequest>,
+    ) -> Result<Response<pb::InviteReply>, Status> {
+        let context = &self.context;
+        let request = request.into_inner();
+        let invited_to = convert::decode_cluster_id(&request.cluster)
+            .ok_or_else(|| Status::invalid_argument("a cluster ID must have 16 bytes"))?;
+        let name = context.name().to_owned();
+        let error = match context.cluster() {
+            Some(current) if context.has_log() && current == invited_to => {
+                Some(format!("{name} is already a member of this cluster"))
+            }
+            Some(current) if context.has_log() => Some(format!(
+                "{name} is a member of cluster {current}; to move it, start it with an empty data directory and `join`"
+            )),
+            Some(current) if current != invited_to => Some(format!(
+                "{name} is bound to cluster {current}; if that cluster was never formed, run `trellis member unbind` on \
+                 {name}"
+            )),
+            _ => {
+                // Only the latest invitation is kept, so the size of one message bounds this list.
+                *context.invited_via.lock() = request.via;
+                context.bound_or_invited.notify_one();
+                None
+            }
+        };
+        Ok(Response::new(pb::InviteReply {
+            node: context.id().0,
+            name,
+            error,
+        }))
+    }
+
+    /// Adds the caller as a learner, or forwards its request to the leader.
+    pub async fn join(
+        &self,
+        request: Request<pb::JoinRequest>,
+    ) -> Result<Response<pb::ChangeReply>, Status> {
+        let request = request.into_inner();
+        let member = request.member.clone().map(Member::from);
+        let member =
+            member.ok_or_else(|| Status::invalid_argument("the join request has no member"))?;
+        let context = &self.context;
+        if context.leader_term().is_some() {
+            let outcome = admin::add_learner(context, member, request.level).await;
+            return Ok(Response::new(admin::change_reply(outcome)));
+        }
+        let forwarded = forward_to_leader(
+            context,
+            request.hops_left,
+            |mut leader, hops_left| async move {
+                leader
+                    .join(pb::JoinRequest {
+                        hops_left,
+                        ..request
+                    })
+                    .await
+            },
+        );
+        match forwarded.await {
+            Ok(reply) => Ok(Response::new(reply)),
+            Err(ForwardError::NoLeader) => Ok(Response::new(admin::no_leader_reply(context))),
+            Err(ForwardError::Failed(status)) => Err(status),
+            Err(ForwardError::TimedOut(_)) => {
+                Err(Status::deadline_exceeded("the leader does not respond"))
+            }
+        }
+    }
+
+    /// Executes an operator's change, or forwards it to the leader.
+    pub async fn change(
+        &self,
+        request: Request<pb::ChangeRequest>,
+    ) -> Result<Response<pb::ChangeReply>, Status> {
+        admin::execute_or_forward(&self.context, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    /// Responds to the poll of a fast election.
+    pub async fn gone(
+        &self,
+        request: Request<pb::GoneRequest>,
+    ) -> Result<Response<pb::GoneReply>, Status> {
+        let pb::GoneRequest { leader, term } = request.into_inner();
+        let reply = fast_election::answer_poll(&self.context, NodeId(leader), term).await;
+        Ok(Response::new(reply))
+    }
+
+    /// Handles a member's report. Only the leader accepts one.
+    pub fn report(
+        &self,
+        request: Request<pb::ReportRequest>,
+    ) -> Result<Response<pb::ReportReply>, Status> {
+        let report = request
+            .into_inner()
+            .report
+            .ok_or_else(|| Status::invalid_argument("the report is empty"))?;
+        reports::on_report(&self.context, report).map(Response::new)
+    }
+
+    /// Returns the highest epoch, term and synced index that `caller` is known to have reached. A caller whose disk has
+    /// less was started from a stale data directory (design 12.5).
+    fn durable_progress(&self, caller: NodeId) -> DurableProgress {
+        let mut progress = self.context.member_table.durable_progress(caller);
+        if let Some(consensus) = self.context.consensus.get() {
+            let incarnation = consensus.with_machine(|machine| machine.incarnation(caller));
+            let epoch = incarnation.map_or(Epoch(0), |incarnation| incarnation.highest_epoch);
+            progress.epoch = Epoch(progress.epoch.0.max(epoch.0));
+        }
+        progress
+    }
+
+    /// Whether the caller's ID has been removed from the cluster for good. `caller_membership_index` is the log index
+    /// of the latest membership that the caller knows.
+    fn is_removed(&self, caller: NodeId, caller_membership_index: Option<u64>) -> bool {
+        let Some(consensus) = self.context.consensus.get() else {
+            return false;
+        };
+        if self.context.is_retired(caller) {
+            return true;
+        }
+        // The caller was also removed if a committed membership is newer than its own and does not include it.
+        let membership = consensus.membership();
+        let is_committed = membership
+            .position
+            .as_ref()
+            .is_some_and(|position| position.index <= consensus.committed());
+        let is_older = |index: u64| {
+            membership
+                .position
+                .as_ref()
+                .is_some_and(|current| index < current.index)
+        };
+        is_committed
+            && caller_membership_index.is_some_and(is_older)
+            && !membership.members.contains_key(&caller)
+    }
+}

@@ -1,0 +1,164 @@
+//! Control calls to other nodes: their timeout, forwarding to the leader, and descriptions of their failures.
+
+use std::{error::Error, io, time::Duration};
+
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+use trellis_rpc::{
+    ChannelKind, ClusterId, PeerChannel, Peers, is_sender_removed, pb::peer_client::PeerClient,
+    responder_cluster,
+};
+use trellis_types::NodeId;
+
+use crate::{ClusterContext, timeouts::CHANGE_TIMEOUT};
+
+/// How many times a request may be forwarded toward the leader. One hop is enough unless leadership moves meanwhile.
+pub const HOPS_MAX: u32 = 3;
+
+pub(crate) const NO_RESPONSE: &str =
+    "no response: the machine is down, the process is frozen, or packets are being dropped";
+
+/// Why a call to another node has no response.
+pub(crate) enum CallError {
+    /// The connection failed, or the node returned an error.
+    Failed(Status),
+    /// The node did not respond in time. It may still execute the request.
+    TimedOut,
+}
+
+/// Why a request that needs the leader has no response from it.
+pub(crate) enum ForwardError {
+    /// [`forward_target`] found no leader, so nothing was sent.
+    NoLeader,
+    /// The connection failed, or the leader returned an error.
+    Failed(Status),
+    /// The leader at this address did not respond within [`CHANGE_TIMEOUT`].
+    TimedOut(String),
+}
+
+/// Makes one call on the control channel to `address`, and waits up to `limit` for the response.
+///
+/// `node` is the member that is expected there. With the default ID, any node may respond.
+pub(crate) async fn call<T, F>(
+    peers: &Peers,
+    node: NodeId,
+    address: &str,
+    limit: Duration,
+    send: impl FnOnce(PeerClient<PeerChannel>) -> F,
+) -> Result<T, CallError>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    let client = peers.peer_client(node, address, ChannelKind::Control);
+    match timeout(limit, send(client.map_err(CallError::Failed)?)).await {
+        Ok(response) => response
+            .map(Response::into_inner)
+            .map_err(CallError::Failed),
+        Err(_) => Err(CallError::TimedOut),
+    }
+}
+
+/// Forwards a request that has `hops_left` to the leader. `send` receives the hops that remain after this one.
+pub(crate) async fn forward_to_leader<T, F>(
+    context: &ClusterContext,
+    hops_left: u32,
+    send: impl FnOnce(PeerClient<PeerChannel>, u32) -> F,
+) -> Result<T, ForwardError>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    let (leader, address) = forward_target(context, hops_left).ok_or(ForwardError::NoLeader)?;
+    let send = |peer| send(peer, hops_left - 1);
+    let result = call(&context.peers, leader, &address, CHANGE_TIMEOUT, send).await;
+    result.map_err(|error| match error {
+        CallError::Failed(status) => ForwardError::Failed(status),
+        CallError::TimedOut => ForwardError::TimedOut(address),
+    })
+}
+
+/// Returns the ID and address of the leader to forward a request to. Returns `None` if there is no active leader, this
+/// node is the leader, or no hops remain.
+pub fn forward_target(context: &ClusterContext, hops: u32) -> Option<(NodeId, String)> {
+    let leader = context
+        .active_leader()
+        .filter(|leader| *leader != context.id() && hops > 0)?;
+    let member = context.membership().members.remove(&leader)?;
+    Some((leader, member.address))
+}
+
+/// Describes a failed RPC for an operator. It searches the error's sources for a specific cause, because tonic's
+/// "transport error" does not help.
+pub(crate) fn describe_rpc_error(status: &Status) -> String {
+    if let Some(cluster) = responder_cluster(status) {
+        return match cluster {
+            ClusterId::NONE => "it does not belong to a cluster yet".to_owned(),
+            other => format!("it belongs to another cluster, {other}"),
+        };
+    }
+    if is_sender_removed(status) {
+        return status.message().to_owned();
+    }
+    let mut cause = status.source();
+    let mut innermost = None;
+    while let Some(error) = cause {
+        if let Some(error) = error.downcast_ref::<io::Error>() {
+            match error.kind() {
+                io::ErrorKind::ConnectionRefused => {
+                    return "connection refused: no process is listening".to_owned();
+                }
+                io::ErrorKind::HostUnreachable
+                | io::ErrorKind::NetworkUnreachable
+                | io::ErrorKind::NetworkDown => return "no route to host".to_owned(),
+                io::ErrorKind::TimedOut => {
+                    return NO_RESPONSE.to_owned();
+                }
+                // These messages already explain a DNS or TLS failure.
+                io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
+                    return error.to_string();
+                }
+                _ => {}
+            }
+        }
+        innermost = Some(error.to_string());
+        cause = error.source();
+    }
+    match innermost.as_deref() {
+        _ if status.code() == Code::Unimplemented => {
+            "the peer is an incompatible version of Trellis, or another program".to_owned()
+        }
+        // An established connection timed out.
+        Some("operation timed out") => NO_RESPONSE.to_owned(),
+        // The peer sent text where HTTP/2 expects a frame length.
+        Some(cause) if cause.contains("invalid size") => {
+            "the address is not a Trellis peer port".to_owned()
+        }
+        Some(cause) => format!("connection lost ({})", cause.to_lowercase()),
+        None => status.message().to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The status imitates one from `IdentityGuard`. The membership integration tests cover errors of the operating
+    /// system.
+    #[test]
+    fn a_rejection_by_another_cluster_names_that_cluster() {
+        let describe = |cluster: ClusterId| {
+            let mut status = Status::failed_precondition("belongs elsewhere");
+            let value = cluster.to_string().parse().expect("hexadecimal");
+            status.metadata_mut().insert("trellis-cluster", value);
+            describe_rpc_error(&status)
+        };
+        let other = ClusterId(5);
+        assert_eq!(
+            describe(other),
+            format!("it belongs to another cluster, {other}")
+        );
+        assert_eq!(
+            describe(ClusterId::NONE),
+            "it does not belong to a cluster yet"
+        );
+    }
+}

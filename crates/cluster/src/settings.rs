@@ -1,0 +1,175 @@
+//! The settings of membership, and their validation.
+
+use std::net::SocketAddr;
+
+use crate::{DiskThreshold, Seed};
+
+/// The settings that determine how a node finds its cluster, and what capacity it offers.
+#[derive(Clone, Debug)]
+pub struct MemberSettings {
+    /// The node's stable name.
+    pub name: String,
+    /// The local address of the peer listener.
+    pub listen: SocketAddr,
+    /// The host and port at which other nodes reach the peer listener. A DNS name is kept unresolved. If
+    /// `initial_members` lists another address for this node, the leader later replaces it with this one.
+    pub address: String,
+    /// The nodes that bootstrap the cluster, including this one. Empty for a node that starts alone or only joins.
+    pub initial_members: Vec<Seed>,
+    /// Peer addresses of an existing cluster to join.
+    pub join: Vec<String>,
+    /// The free space below which a node is low on disk space.
+    pub disk_threshold: DiskThreshold,
+    /// The number of jobs that fit in this node's memory. The cluster's limit is at most that of its smallest member.
+    pub jobs_max: u64,
+}
+
+/// Why [`MemberSettings`] are invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MemberSettingsError {
+    /// A node name is empty, too long, or contains a character that is not allowed.
+    #[error("invalid name {0:?}; expected 1 to 63 letters, digits, '-', '_' or '.'")]
+    Name(String),
+    /// An address does not have the form `host:port`.
+    #[error("invalid {key} {found:?}; expected host:port with a port from 1 to 65535")]
+    Address {
+        /// The setting that contains the address.
+        key: &'static str,
+        /// The invalid address.
+        found: String,
+    },
+    /// `initial_members` does not list this node.
+    #[error("initial_members lists {found}, but must also list this node, {name:?}")]
+    NotListed {
+        /// This node's name.
+        name: String,
+        /// The names that are listed.
+        found: String,
+    },
+    /// A name or address appears twice in `initial_members`.
+    #[error("initial_members lists {0:?} twice; names and addresses must be unique")]
+    Duplicate(String),
+}
+
+impl MemberSettings {
+    /// Checks everything that can be checked without a network, and returns the first error.
+    pub fn validate(&self) -> Result<(), MemberSettingsError> {
+        validate_name(&self.name)?;
+        validate_address("peer address", &self.address)?;
+        for address in &self.join {
+            validate_address("join", address)?;
+        }
+        let mut unique = std::collections::BTreeSet::new();
+        for seed in &self.initial_members {
+            validate_name(&seed.name)?;
+            validate_address("initial_members", &seed.address)?;
+            for value in [&seed.name, &seed.address] {
+                if !unique.insert(value) {
+                    return Err(MemberSettingsError::Duplicate(value.clone()));
+                }
+            }
+        }
+        // A joining node may share the `initial_members` of the original nodes, which does not list it.
+        if self.join.is_empty()
+            && !self.initial_members.is_empty()
+            && !self
+                .initial_members
+                .iter()
+                .any(|seed| seed.name == self.name)
+        {
+            let names: Vec<&str> = self
+                .initial_members
+                .iter()
+                .map(|seed| seed.name.as_str())
+                .collect();
+            return Err(MemberSettingsError::NotListed {
+                name: self.name.clone(),
+                found: names.join(", "),
+            });
+        }
+        Ok(())
+    }
+}
+
+fn validate_name(name: &str) -> Result<(), MemberSettingsError> {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    match name.len() {
+        1..=63 if name.bytes().all(allowed) => Ok(()),
+        _ => Err(MemberSettingsError::Name(name.to_owned())),
+    }
+}
+
+fn validate_address(key: &'static str, address: &str) -> Result<(), MemberSettingsError> {
+    let is_valid = address.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty()
+            && !host.contains(char::is_whitespace)
+            && port.parse::<u16>().is_ok_and(|port| port != 0)
+    });
+    if is_valid {
+        Ok(())
+    } else {
+        Err(MemberSettingsError::Address {
+            key,
+            found: address.to_owned(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_types::limits;
+
+    use super::*;
+
+    fn settings() -> MemberSettings {
+        let seed = |name: &str| Seed {
+            name: name.into(),
+            address: format!("{name}.example:11301"),
+        };
+        MemberSettings {
+            name: "trellis-0".into(),
+            listen: SocketAddr::from(([127, 0, 0, 1], 11301)),
+            address: "127.0.0.1:11301".into(),
+            initial_members: ["trellis-0", "trellis-1", "trellis-2"].map(seed).into(),
+            join: Vec::new(),
+            disk_threshold: DiskThreshold::default(),
+            jobs_max: limits::JOBS_MAX_DEFAULT,
+        }
+    }
+
+    #[test]
+    fn errors_name_the_setting_and_what_is_expected() {
+        assert_eq!(settings().validate(), Ok(()));
+        let alone = MemberSettings {
+            initial_members: Vec::new(),
+            ..settings()
+        };
+        assert_eq!(alone.validate(), Ok(()));
+
+        let text =
+            |invalid: MemberSettings| invalid.validate().err().map(|error| error.to_string());
+        let unlisted = text(MemberSettings {
+            name: "other".into(),
+            ..settings()
+        });
+        assert!(unlisted.is_some_and(|text| text.contains("must also list this node")));
+        let spaced = text(MemberSettings {
+            name: "a b".into(),
+            ..settings()
+        });
+        assert!(spaced.is_some_and(|text| text.starts_with("invalid name \"a b\"; expected")));
+        let joining = text(MemberSettings {
+            join: vec!["nowhere".into()],
+            ..settings()
+        });
+        assert!(joining.is_some_and(|text| text.starts_with("invalid join \"nowhere\"; expected")));
+        let mut repeated = settings();
+        repeated
+            .initial_members
+            .push(repeated.initial_members[0].clone());
+        assert_eq!(
+            repeated.validate(),
+            Err(MemberSettingsError::Duplicate("trellis-0".into()))
+        );
+    }
+}

@@ -1,0 +1,99 @@
+//! Keeps a member that has lost its disk from silently starting a second cluster.
+//!
+//! A node with an empty disk and no configured peers would bootstrap a single-node cluster. That is wrong if it was the
+//! first node of a cluster that has since grown. Members therefore keep sending hellos to the address of each member
+//! whose reports are missing, and a node without peers listens briefly before it bootstraps.
+//!
+//! If it receives a hello that is meant for a member with its name, it does not bootstrap, and tells the operator to
+//! set `join`. If it has already bootstrapped, it refuses clients.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use tokio::time::sleep;
+use tracing::error;
+use trellis_consensus::{Member, time};
+use trellis_rpc::ClusterId;
+
+use super::duplicate;
+use crate::{ClusterContext, timeouts::MISSING_REPORT_AGE};
+
+/// How often a node sends a hello to each missing member.
+const HELLO_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long an empty node without configured peers listens before it bootstraps. This spans several Raft heartbeats.
+const LISTEN_TIME: Duration = Duration::from_millis(400);
+
+/// The listening time if a node of another cluster has already sent a request here. The node waits longer for the hello
+/// that says which member is expected.
+const EXTENDED_LISTEN_TIME: Duration = Duration::from_secs(4);
+
+/// Waits until a cluster has looked for this node, or the listening time has passed.
+pub(crate) async fn listen_for_cluster(context: &ClusterContext) {
+    let start = time::now();
+    while context.expected_elsewhere.get().is_none() {
+        let was_contacted = context.peer_identity().saw_foreign_request();
+        if time::since(start)
+            > if was_contacted {
+                EXTENDED_LISTEN_TIME
+            } else {
+                LISTEN_TIME
+            }
+        {
+            return;
+        }
+        sleep(LISTEN_TIME / 8).await;
+    }
+}
+
+/// Periodically sends a hello to each member whose reports are missing. Never returns.
+pub(crate) async fn contact_missing_members(context: Arc<ClusterContext>) {
+    loop {
+        sleep(HELLO_INTERVAL).await;
+        let members = context.membership().members.into_values();
+        let is_missing = |member: &Member| {
+            let report = context.member_table.get(member.id);
+            member.id != context.id() && report.is_none_or(|(_, age)| age > MISSING_REPORT_AGE)
+        };
+        let missing: Vec<Member> = members.filter(is_missing).collect();
+        // The results are not needed. It is enough that whichever node is at the address receives the hello.
+        let calls = missing
+            .iter()
+            .map(|member| duplicate::probe_address(&context, member.id, &member.address));
+        join_all(calls).await;
+    }
+}
+
+/// Handles a hello from a node of another cluster that expects `member` at this address. If this node is alone and has
+/// that member's name, it records the conflict and refuses clients.
+pub(crate) fn on_hello_for_member(
+    context: &ClusterContext,
+    cluster: ClusterId,
+    member: &Member,
+    caller_address: &str,
+) {
+    let has_log = context.has_log();
+    let alone = match has_log {
+        true => context.membership().members.len() == 1,
+        false => context.bootstrap.is_alone(),
+    };
+    if !alone || member.name != context.name() {
+        return;
+    }
+    let advice = match has_log {
+        true => {
+            "this node has formed a separate cluster: stop it, move its data directory aside (it has the only copy \
+             of any jobs put since then), and start it"
+        }
+        false => "this node is not configured with any of its members: start it",
+    };
+    let reason = format!(
+        "cluster {cluster} has a member {:?} at this address, but {advice} with `join = [{caller_address:?}]`; if that member is \
+         obsolete, run `trellis member remove {}` on that cluster and restart this node (docs/errors/forming.md)",
+        member.name, member.id,
+    );
+    if context.expected_elsewhere.set(reason.clone()).is_ok() && has_log {
+        error!(why = reason, "refusing all clients");
+    }
+    context.close_if_expected_elsewhere();
+}

@@ -1,0 +1,86 @@
+//! The storage interfaces that membership and maintenance depend on.
+
+use std::{io, time::Duration};
+
+use trellis_consensus::Membership;
+use trellis_rpc::ClusterId;
+use trellis_types::{Epoch, NodeId};
+
+use crate::DiskSpace;
+
+/// The node's durable identity. See design 12.
+pub trait Identity: Send + Sync + 'static {
+    /// Returns the current record.
+    fn get(&self) -> IdentityRecord;
+
+    /// Applies `change` and returns the record that it has produced. It syncs before it returns, so call it only where
+    /// blocking is allowed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the write does, or if the change is not allowed. The changed value must then not be used.
+    fn update(&self, change: IdentityChange) -> io::Result<IdentityRecord>;
+}
+
+/// What a node's data directory records about the node.
+#[derive(Clone, Debug, Default)]
+pub struct IdentityRecord {
+    /// The node's ID. It is random, and is synced before any peer learns of it.
+    pub node: NodeId,
+    /// The node's stable name, or an empty string if none has been set.
+    pub name: String,
+    /// The cluster that the node is bound to.
+    pub cluster: Option<ClusterId>,
+    /// The last epoch that the node used, or 0 if it has used none.
+    pub epoch: Epoch,
+    /// The node's address before it moved, where a duplicate of it may still be running.
+    pub former_address: Option<String>,
+    /// Whether this node started a restored or recovered cluster alone, and still waits for the other initial members
+    /// to join.
+    pub awaits_initial_members: bool,
+    /// The cluster that this one replaced, if it was created by a restore or recovery.
+    pub replaced_cluster: Option<ClusterId>,
+}
+
+/// A change to an [`IdentityRecord`].
+#[derive(Clone, Debug)]
+pub enum IdentityChange {
+    /// Increments the epoch.
+    NextEpoch,
+    /// Binds the node to a cluster. Not allowed if it is bound to another one.
+    Bind(ClusterId),
+    /// Clears the binding. Not allowed once the node has a log entry.
+    Unbind,
+    /// Stores the node's name.
+    Name(String),
+    /// Sets or clears the former address.
+    FormerAddress(Option<String>),
+    /// Clears [`IdentityRecord::awaits_initial_members`].
+    InitialMembersJoined,
+}
+
+/// The storage measurements and operations that maintenance needs.
+pub trait Disk: Send + Sync + 'static {
+    /// Returns the free and total space on the data directory's volume. It may block briefly.
+    fn space(&self) -> io::Result<DiskSpace>;
+    /// The approximate size in bytes of the log entries after `index`, or of the whole log for `None`.
+    fn log_bytes_after(&self, index: Option<u64>) -> u64;
+    /// The highest index up to which the log can be purged while `bytes` of it remain. Returns `None` if the log is no
+    /// larger than that.
+    fn log_index_keeping(&self, bytes: u64) -> Option<u64>;
+    /// The approximate size in bytes of the stored state.
+    fn state_bytes(&self) -> u64;
+    /// How long the oldest pending log write has been waiting, or `None` if no write is pending.
+    fn oldest_write_age(&self) -> Option<Duration>;
+    /// Reclaims the space of deleted data. It blocks until the compaction has finished.
+    fn compact(&self) -> io::Result<()>;
+    /// Durably records that the state must no longer be trusted, and why.
+    fn quarantine(&self, reason: &str) -> io::Result<()>;
+    /// The reason for a quarantine that was recorded before this start, if any.
+    fn quarantine_reason(&self) -> Option<String>;
+    /// Writes the member list to the data directory, for operators and tools that are about to clear it. Correctness
+    /// does not depend on the list, so the default implementation does nothing.
+    fn write_member_list(&self, _membership: &Membership, _local_id: NodeId) -> io::Result<()> {
+        Ok(())
+    }
+}

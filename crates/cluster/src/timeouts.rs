@@ -1,0 +1,62 @@
+//! The timeouts by which nodes judge whether a leader or a member is live, and how long they wait for a change.
+//!
+//! They are ordered, and the assertions at the end of this file keep them so:
+//!
+//! - A follower suspects a silent leader first, in a fast election. The leader then stops considering itself valid,
+//!   before its followers stop considering it active.
+//! - A member whose reports are missing is first contacted, then no longer live for the leader, and then no longer live
+//!   for the other nodes. Its disk space remains valid the longest.
+//! - A leadership transfer fits within a membership change, because removing the leader includes one.
+//!
+//! The node lease, after which an unreachable node loses its sessions, is a setting of the data plane.
+
+use std::time::Duration;
+
+/// After this time without contact, three heartbeats, a follower agrees in a fast election that the leader is gone.
+pub(crate) const LEADER_SILENCE_THRESHOLD: Duration = Duration::from_millis(300);
+
+/// A leader is valid only if a majority has acknowledged it within this time (design 7.5).
+pub(crate) const QUORUM_ACK_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// A follower considers its leader active if they have been in contact within this time.
+pub(crate) const LEADER_CONTACT_AGE_MAX: Duration = Duration::from_millis(1_500);
+
+/// The leader suspends an incarnation whose latest answered ping is older than this (design 7.4).
+pub const LIVE_AGE_MAX: Duration = Duration::from_millis(1_500);
+
+/// How often a node reports. This determines how recent the progress in hello responses is.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A member is missing if its latest report is older than this, which is two report intervals.
+pub(crate) const MISSING_REPORT_AGE: Duration = Duration::from_secs(1);
+
+/// A report is evidence that its member is live for this long.
+pub(crate) const LIVE_REPORT_AGE_MAX: Duration = Duration::from_millis(1_500);
+
+/// A node that is not the leader treats a member as live if its latest report is at most this old. The status also uses
+/// this to decide whether a report is recent.
+pub(crate) const STATUS_REPORT_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// How long a voter's report of its disk space remains valid. This is longer than a new leader takes to receive all
+/// reports.
+pub(crate) const DISK_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// How long the leader waits for a leadership transfer, or for the response to an invitation.
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a node waits for a change to commit, or for the leader's response to a forwarded request.
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long load balancers may take to notice that this node is not ready. A draining node that has peers accepts new
+/// clients for at most this long.
+pub const LOAD_BALANCER_DELAY: Duration = Duration::from_secs(5);
+
+const _: () = {
+    assert!(LEADER_SILENCE_THRESHOLD.as_millis() < QUORUM_ACK_AGE_MAX.as_millis());
+    assert!(QUORUM_ACK_AGE_MAX.as_millis() < LEADER_CONTACT_AGE_MAX.as_millis());
+    assert!(REPORT_INTERVAL.as_millis() < MISSING_REPORT_AGE.as_millis());
+    assert!(MISSING_REPORT_AGE.as_millis() < LIVE_REPORT_AGE_MAX.as_millis());
+    assert!(LIVE_REPORT_AGE_MAX.as_millis() < STATUS_REPORT_AGE_MAX.as_millis());
+    assert!(STATUS_REPORT_AGE_MAX.as_millis() < DISK_REPORT_AGE_MAX.as_millis());
+    assert!(TRANSFER_TIMEOUT.as_millis() < CHANGE_TIMEOUT.as_millis());
+};

@@ -1,0 +1,72 @@
+//! [`Groups`], through which the rest of the process reaches and administers the other groups.
+
+use std::sync::Arc;
+
+use trellis_cluster::{AdminError, ClusterContext};
+use trellis_queue::RoutingTable;
+use trellis_rpc::pb::{self, group_change_request::GroupChange};
+use trellis_types::GroupId;
+
+use super::{GroupsOverview, admin::submit_change, link::peer_api::Forwarding, overview::overview};
+use crate::DataPlane;
+
+/// A node's interface to the other groups of a sharded cluster. Clones are cheap and share their state.
+#[derive(Clone)]
+pub struct Groups {
+    pub(crate) context: Arc<ClusterContext>,
+    pub(crate) data_plane: DataPlane,
+    pub(super) forwarding: Arc<Forwarding>,
+}
+
+impl Groups {
+    pub(crate) fn new(context: Arc<ClusterContext>, data_plane: DataPlane) -> Self {
+        Self {
+            context,
+            data_plane,
+            forwarding: Arc::default(),
+        }
+    }
+
+    /// Returns this node's group and the routing table, or `None` if the cluster is not sharded.
+    pub fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
+        self.data_plane.0.sharding.table()
+    }
+
+    /// Lists the groups, and the rules that assign tubes to them.
+    pub fn overview(&self) -> GroupsOverview {
+        overview(&self.context)
+    }
+
+    /// Adds the new cluster at the peer address `address` as another group.
+    pub async fn add_group(&self, address: &str) -> Result<String, AdminError> {
+        submit_change(&self.context, GroupChange::Add(address.to_owned())).await
+    }
+
+    /// Replaces group `number` with the cluster at the peer address `address`, which is a restored copy of that group.
+    pub async fn replace_group(&self, number: u16, address: &str) -> Result<String, AdminError> {
+        let replace = pb::group_change_request::Replace {
+            number: number.into(),
+            address: address.to_owned(),
+        };
+        submit_change(&self.context, GroupChange::Replace(replace)).await
+    }
+
+    /// Removes an empty group that owns no tubes.
+    pub async fn remove_group(&self, number: u16) -> Result<String, AdminError> {
+        submit_change(&self.context, GroupChange::Remove(number.into())).await
+    }
+
+    /// Assigns each tube that matches `pattern` to one of `groups`. A pattern is a tube name, or a prefix followed by
+    /// `*`. If `groups` is empty, the pattern's rule is removed.
+    ///
+    /// # Errors
+    ///
+    /// Fails, for example, if a matching tube has jobs in another group.
+    pub async fn place_tubes(&self, pattern: &str, groups: &[u16]) -> Result<String, AdminError> {
+        let placement = pb::group_change_request::Place {
+            pattern: pattern.to_owned(),
+            to: groups.iter().map(|group| u32::from(*group)).collect(),
+        };
+        submit_change(&self.context, GroupChange::Place(placement)).await
+    }
+}

@@ -1,0 +1,82 @@
+//! Tests of the link format.
+
+use trellis_wire::beanstalk::Request;
+
+use super::*;
+
+#[test]
+fn session_requests_round_trip() {
+    let put = Request::Put {
+        priority: Priority(u32::MAX),
+        delay: Seconds(1),
+        ttr: Seconds(0),
+        body: Bytes::from_static(b"a\r\nquit\r\n\0"),
+    };
+    let name = |text: &str| TubeName::parse(text.as_bytes()).expect("a name");
+    for request in [
+        put,
+        Request::Reserve,
+        Request::ReserveWithTimeout(Seconds(7)),
+        Request::Kick { bound: 9 },
+        Request::StatsTube(name("x")),
+        Request::Quit,
+    ] {
+        let requests = vec![
+            SessionRequest::Routed(Box::new(RoutedRequest {
+                request: request.clone(),
+                used: name("a"),
+                watched: vec![name("b"), name("c")],
+            })),
+            SessionRequest::TubeRef(Box::new(TubeRefChange {
+                tube: name("d"),
+                is_watch: true,
+                is_add: true,
+            })),
+            SessionRequest::Beanstalk(request),
+        ];
+        match decode_group_request(encode_group_request(GroupRequest::Requests(
+            requests.clone(),
+        ))) {
+            Some(GroupRequest::Requests(decoded)) => assert_eq!(decoded, requests),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn replies_round_trip() {
+    let view = JobView {
+        id: JobId(1),
+        tube: TubeName::default_tube(),
+        state: "buried",
+        holder: None,
+        priority: Priority(2),
+        age_seconds: 3,
+        delay: Seconds(4),
+        ttr: Seconds(5),
+        time_left_seconds: 6,
+        reserves: 7,
+        timeouts: 8,
+        releases: 9,
+        buries: 10,
+        kicks: 11,
+        body_bytes: 12,
+        body_crc: 13,
+    };
+    let stats = || SessionReply::JobStats(Box::new(view.clone()));
+    let others: [fn() -> SessionReply; 3] = [
+        || SessionReply::Inserted(JobId(1 << 52)),
+        || SessionReply::Kicked(3),
+        || SessionReply::Tubes(vec![TubeName::default_tube()]),
+    ];
+    let replies = PLAIN_REPLIES.into_iter().chain(others).map(|reply| reply());
+    let replies: Vec<SessionReply> = replies.chain([stats()]).collect();
+    let expected: Vec<String> = replies.iter().map(|reply| format!("{reply:?}")).collect();
+    match decode_group_event(encode_group_event(GroupEvent::Replies(replies, 5))) {
+        Some(GroupEvent::Replies(decoded, 5)) => {
+            let decoded: Vec<String> = decoded.iter().map(|reply| format!("{reply:?}")).collect();
+            assert_eq!(decoded, expected);
+        }
+        other => panic!("{other:?}"),
+    }
+}

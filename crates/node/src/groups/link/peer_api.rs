@@ -1,0 +1,38 @@
+//! The interface to the HTTP API that handles forwarded requests, and the state that forwarding keeps.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock, atomic::AtomicUsize},
+};
+
+use futures::{future::BoxFuture, stream::BoxStream};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use trellis_rpc::{
+    PeerChannel,
+    pb::{ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream, WorkerUpstream},
+};
+
+/// Handles the HTTP API traffic that nodes of other groups forward to this node.
+pub trait PeerApi: Send + Sync + 'static {
+    /// Handles a request. Dropping the future cancels it.
+    fn serve_request(&self, request: ForwardedRequest) -> BoxFuture<'static, ForwardedChunk>;
+
+    /// Serves a worker until either direction of its stream closes.
+    fn serve_forwarded_worker(
+        &self,
+        caller: ForwardedCaller,
+        from_worker: BoxStream<'static, WorkerUpstream>,
+        to_worker: mpsc::Sender<WorkerDownstream>,
+    ) -> BoxFuture<'static, ()>;
+}
+
+/// A node's state for sending and receiving forwarded requests.
+#[derive(Default)]
+pub(crate) struct Forwarding {
+    pub(super) api: OnceLock<Arc<dyn PeerApi>>,
+    /// Connections to nodes of other groups, by address. They are separate from those that carry group sessions.
+    pub(super) channels: Mutex<HashMap<String, PeerChannel>>,
+    /// Incremented when a node does not respond, so that the next request starts with another node.
+    pub(super) rotation: AtomicUsize,
+}

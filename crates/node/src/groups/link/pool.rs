@@ -1,0 +1,97 @@
+//! The open links to nodes of other groups, and the sessions on each.
+//!
+//! Lock order: the pool, then the sessions of a link.
+
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use trellis_rpc::pb;
+use trellis_types::GroupId;
+
+use super::codec;
+use crate::{
+    CloseReason,
+    router::{EventCallback, GroupEvent, GroupSessionEnd},
+};
+
+#[derive(Default)]
+pub(crate) struct LinkPool(pub(super) Mutex<LinkPoolState>);
+
+#[derive(Default)]
+pub(super) struct LinkPoolState {
+    /// The open links, by node address.
+    pub(super) links: HashMap<String, Arc<Link>>,
+    /// For each group, an offset into its addresses. It is incremented when a node is lost or drains, so that the next
+    /// session uses another one.
+    pub(super) rotations: HashMap<GroupId, usize>,
+}
+
+pub(super) struct Link {
+    pub(super) requests: mpsc::UnboundedSender<pb::LinkRequest>,
+    /// `None` once the link has closed.
+    pub(super) sessions: Mutex<Option<SessionCallbacks>>,
+}
+
+#[derive(Default)]
+pub(super) struct SessionCallbacks {
+    pub(super) last_id: u64,
+    /// The event callback of each session, by its ID on this link.
+    pub(super) by_id: HashMap<u64, EventCallback>,
+}
+
+impl Link {
+    pub(super) fn new(
+        sessions: Option<SessionCallbacks>,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<pb::LinkRequest>) {
+        let (requests, queued) = mpsc::unbounded_channel();
+        let sessions = Mutex::new(sessions);
+        (Arc::new(Self { requests, sessions }), queued)
+    }
+
+    pub(super) fn add_session(&self, on_event: &EventCallback) -> Option<u64> {
+        let mut sessions = self.sessions.lock();
+        let sessions = sessions.as_mut()?;
+        sessions.last_id += 1;
+        sessions.by_id.insert(sessions.last_id, on_event.clone());
+        Some(sessions.last_id)
+    }
+
+    /// Closes the link if it has no sessions, and returns whether it is closed.
+    pub(super) fn close_if_idle(&self) -> bool {
+        let mut sessions = self.sessions.lock();
+        let is_idle = sessions
+            .as_ref()
+            .is_none_or(|sessions| sessions.by_id.is_empty());
+        if is_idle {
+            *sessions = None;
+        }
+        is_idle
+    }
+
+    /// Delivers events to their sessions. Returns whether the remote node closed one with `Drained`, which means that
+    /// new sessions should use another node.
+    pub(super) fn dispatch(&self, batch: pb::LinkEventBatch) -> bool {
+        let mut sessions = self.sessions.lock();
+        let Some(sessions) = &mut *sessions else {
+            return false;
+        };
+        let mut is_draining = false;
+        for pb::LinkEvent { session, event } in batch.events {
+            let event = event.and_then(codec::decode_group_event);
+            let event = event.unwrap_or(GroupEvent::Ended(GroupSessionEnd::Lost));
+            is_draining |= matches!(
+                event,
+                GroupEvent::Ended(GroupSessionEnd::Closed(CloseReason::Drained))
+            );
+            let on_event = match event {
+                GroupEvent::Ended(_) => sessions.by_id.remove(&session),
+                _ => sessions.by_id.get(&session).cloned(),
+            };
+            if let Some(on_event) = on_event {
+                on_event(event);
+            }
+        }
+        is_draining
+    }
+}

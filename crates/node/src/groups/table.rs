@@ -1,0 +1,75 @@
+//! Reads and commits the routing table, for the administrative commands and the rollout.
+
+use tonic::Status;
+use trellis_cluster::{AdminError, ClusterContext, propose};
+use trellis_queue::{GroupEntry, LeaderCommand, Machine, RoutingRule, RoutingTable};
+use trellis_rpc::{
+    ChannelKind, ClusterId, PeerChannel,
+    codec::decode_routing_table,
+    pb::{self, link_client::LinkClient},
+};
+use trellis_types::{GroupId, NodeId};
+
+/// Reads the locally applied state.
+pub(super) fn with_machine<R>(
+    context: &ClusterContext,
+    read: impl FnOnce(&Machine) -> R,
+) -> Option<R> {
+    let consensus = context.consensus.get()?;
+    Some(consensus.with_machine(read))
+}
+
+/// Splits a cluster ID into its high and low halves, as the routing table stores it.
+pub(super) fn split_cluster_id(cluster: ClusterId) -> [u64; 2] {
+    let low = |word: u128| u64::try_from(word & u128::from(u64::MAX)).unwrap_or_default();
+    [low(cluster.0 >> 64), low(cluster.0)]
+}
+
+pub(super) fn link_client(
+    context: &ClusterContext,
+    address: &str,
+) -> Result<LinkClient<PeerChannel>, Status> {
+    let channel = context
+        .peers
+        .channel(NodeId::default(), address, ChannelKind::Control)?;
+    Ok(LinkClient::new(channel))
+}
+
+pub(super) fn local_group_entry(
+    context: &ClusterContext,
+    number: GroupId,
+) -> Result<GroupEntry, AdminError> {
+    let cluster = context.cluster();
+    let cluster =
+        cluster.ok_or_else(|| AdminError::retryable("this node is not part of a cluster yet"))?;
+    Ok(GroupEntry {
+        number,
+        cluster_id: split_cluster_id(cluster),
+        addresses: member_addresses(context),
+    })
+}
+
+pub(super) fn member_addresses(context: &ClusterContext) -> Vec<String> {
+    let members = context.membership().members.into_values();
+    members.map(|member| member.address).collect()
+}
+
+/// Commits `groups` and `rules` as the next version of the table.
+pub(super) async fn commit_table(
+    context: &ClusterContext,
+    table: &RoutingTable,
+    groups: Vec<GroupEntry>,
+    rules: Vec<RoutingRule>,
+) -> Result<RoutingTable, AdminError> {
+    let next = RoutingTable::new(table.version + 1, groups, rules);
+    let command = LeaderCommand::SetRouting(Box::new(next.clone()));
+    propose(context, vec![command])
+        .await
+        .map_err(AdminError::retryable)?;
+    Ok(next)
+}
+
+/// Decodes a routing table received from another node.
+pub(super) fn decode_table(table: pb::RoutingTable) -> Result<RoutingTable, Status> {
+    decode_routing_table(table).ok_or_else(|| Status::invalid_argument("no routing table"))
+}

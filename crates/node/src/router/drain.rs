@@ -1,0 +1,104 @@
+//! Applies the [rules of a drain](crate::drain_policy) to a router.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use trellis_types::ConnectionId;
+
+use super::{GroupRequest, RouteState, Router, RouterAction, is_reserve};
+use crate::{
+    CloseReason, SessionReply, SessionRequest,
+    drain_policy::{ClientDrain, ConnectionActivity, DrainAction},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Router {
+    /// Takes the next step of a drain. The first call ends the blocked reserves.
+    pub(crate) fn advance_drain(
+        &mut self,
+        drain: ClientDrain,
+        id: ConnectionId,
+        has_jobs_at_home: bool,
+        now: Instant,
+    ) {
+        if self.quiet_since.is_none() {
+            self.end_blocked_reserves();
+        }
+        self.cancel_reserve();
+        self.poll_reservations(now);
+        let activity = ConnectionActivity {
+            id,
+            quiet_since: *self.quiet_since.get_or_insert(now),
+            refused_reserve: self.refused_reserve(),
+            unanswered: self.slots.len(),
+            has_jobs: has_jobs_at_home || self.has_remote_jobs(),
+        };
+        match drain.next_action(&activity, now) {
+            DrainAction::Wait => {}
+            DrainAction::Reply(reply) => {
+                self.slots[0].state = RouteState::Done(reply);
+                self.emit_first(now);
+            }
+            DrainAction::Close => self.close(CloseReason::Drained),
+        }
+    }
+
+    /// Polls the groups in which an idle client has jobs, to learn whether those reservations have expired. Otherwise
+    /// only a reserve would reveal that.
+    fn poll_reservations(&mut self, now: Instant) {
+        let is_idle = self.slots.len() == usize::from(self.refused_reserve().is_some());
+        if !is_idle
+            || self
+                .reservations_poll
+                .is_some_and(|(_, at)| now < at + POLL_INTERVAL)
+        {
+            return;
+        }
+        self.last_poll_number += 1;
+        let number = self.last_poll_number;
+        self.reservations_poll = Some((number, now));
+        let groups: BTreeSet<_> = self.reserved_jobs.iter().map(|job| job.group()).collect();
+        for group in groups
+            .into_iter()
+            .filter(|group| self.sessions.contains_key(group))
+        {
+            let poll = GroupRequest::Poll {
+                number,
+                tubes: Vec::new(),
+                long_poll: false,
+            };
+            self.actions.push(RouterAction::Control(group, poll));
+        }
+    }
+
+    fn end_blocked_reserves(&mut self) {
+        for slot in &self.slots {
+            if let RouteState::Sent(group) = slot.state
+                && is_reserve(&slot.request)
+            {
+                self.actions
+                    .push(RouterAction::Control(group, GroupRequest::EndWait));
+            }
+        }
+    }
+
+    pub(super) fn record_activity(&mut self, now: Instant) {
+        if let Some(quiet_since) = &mut self.quiet_since {
+            *quiet_since = now;
+        }
+    }
+
+    /// Returns the first request if it is a reserve that got no job because the node is draining. Its reply is
+    /// withheld.
+    pub(super) fn refused_reserve(&self) -> Option<&SessionRequest> {
+        let slot = self.slots.front()?;
+        let is_refused = self.quiet_since.is_some()
+            && !self.has_hung_up
+            && matches!(slot.state, RouteState::Done(SessionReply::TimedOut))
+            && is_reserve(&slot.request);
+        is_refused.then_some(&slot.request)
+    }
+}

@@ -1,0 +1,230 @@
+//! Opens a router's group sessions and maintains their tube references.
+//!
+//! A tube exists only while it has jobs or references, so the group that owns a used or watched tube must hold a
+//! reference for this client. The router registers these references whenever it opens a session, and moves them when
+//! the routing table changes.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+    time::Instant,
+};
+
+use trellis_queue::RoutingTable;
+use trellis_types::{GroupId, JobId, TubeName};
+use trellis_wire::beanstalk::Request;
+
+use super::{ExpectedReply, GroupRequest, RouteState, Router, RouterAction, is_reserve};
+use crate::{SessionReply, SessionRequest, TubeRefChange};
+
+impl Router {
+    /// Applies a new routing table, moving tube references and blocked reserves to the new owners.
+    pub(crate) fn update_table(&mut self, table: Arc<RoutingTable>, now: Instant) {
+        let old = std::mem::replace(&mut self.table, table);
+        // A session that is opened below receives all its references on opening, and must not receive them twice.
+        let already_open: BTreeSet<GroupId> = self.sessions.keys().copied().collect();
+        for (tube, is_watch) in self.tube_references() {
+            let (old_owner, new_owner) = (old.owner(&tube), self.table.owner(&tube));
+            if old_owner == new_owner {
+                continue;
+            }
+            let tube_ref = |is_add| TubeRefChange {
+                tube: tube.clone(),
+                is_watch,
+                is_add,
+            };
+            self.send_reference(old_owner, tube_ref(false));
+            if already_open.contains(&new_owner) {
+                self.send_reference(new_owner, tube_ref(true));
+            } else {
+                self.open(new_owner);
+            }
+        }
+        let groups = self.reserve_groups();
+        for slot in &mut self.slots {
+            match &mut slot.state {
+                RouteState::Queued(not_before) => *not_before = None,
+                RouteState::Sent(group)
+                    if is_reserve(&slot.request)
+                        && !groups.iter().eq([&*group])
+                        && !slot.rerouted =>
+                {
+                    slot.rerouted = true;
+                    self.actions
+                        .push(RouterAction::Control(*group, GroupRequest::EndWait));
+                }
+                _ => {}
+            }
+        }
+        self.restart_poll(now);
+    }
+
+    /// Returns the tubes that the client refers to, each with `true` if it is watched and `false` if it is
+    /// used.
+    pub(super) fn tube_references(&self) -> Vec<(TubeName, bool)> {
+        let watched = self.watched.iter().map(|tube| (tube.clone(), true));
+        watched.chain([(self.used.clone(), false)]).collect()
+    }
+
+    /// Returns the groups involved in a reserve: the owners of the watched tubes, and those in which the client has a
+    /// reservation, which may cause `DEADLINE_SOON`.
+    pub(super) fn reserve_groups(&self) -> BTreeSet<GroupId> {
+        let owners = self.watched.iter().map(|tube| self.table.owner(tube));
+        owners
+            .chain(self.reserved_jobs.iter().map(|job| self.group_of_job(*job)))
+            .collect()
+    }
+
+    /// Returns the watched tubes that this group owns.
+    pub(super) fn watched_in(&self, group: GroupId) -> Vec<TubeName> {
+        let watched = self.watched.iter();
+        watched
+            .filter(|tube| self.table.owner(tube) == group)
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the group of a job. An ID with an unknown group goes to the home group, which reports it as not found.
+    pub(super) fn group_of_job(&self, job: JobId) -> GroupId {
+        let group = job.group();
+        match self.table.group(group) {
+            Some(_) => group,
+            None => self.home,
+        }
+    }
+
+    pub(super) fn live_groups(&self) -> impl Iterator<Item = GroupId> {
+        let groups = self.table.groups.iter();
+        let live = groups.filter(|group| !group.addresses.is_empty());
+        live.map(|group| group.number)
+    }
+
+    pub(super) fn send(
+        &mut self,
+        group: GroupId,
+        request: SessionRequest,
+        expected: ExpectedReply,
+    ) {
+        self.open(group);
+        if let Some(session) = self.sessions.get_mut(&group) {
+            session.push_back(expected);
+            self.actions.push(RouterAction::Submit(group, request));
+        }
+    }
+
+    /// Sends a control message. It has no position in the session's sequence of replies.
+    pub(super) fn send_control(&mut self, group: GroupId, control: GroupRequest) {
+        self.open(group);
+        self.actions.push(RouterAction::Control(group, control));
+    }
+
+    /// Opens a session in `group` unless there is one, and registers the client's tube references there.
+    pub(super) fn open(&mut self, group: GroupId) {
+        if self.sessions.contains_key(&group) {
+            return;
+        }
+        self.reopen_at.remove(&group);
+        self.sessions.insert(group, VecDeque::new());
+        self.actions.push(RouterAction::Open(group));
+        for (tube, is_watch) in self.tube_references() {
+            if self.table.owner(&tube) == group {
+                self.send_reference(
+                    group,
+                    TubeRefChange {
+                        tube,
+                        is_watch,
+                        is_add: true,
+                    },
+                );
+            }
+        }
+        if self.has_hung_up {
+            self.actions
+                .push(RouterAction::Control(group, GroupRequest::HalfClose));
+        }
+    }
+
+    pub(super) fn send_reference(&mut self, group: GroupId, tube_ref: TubeRefChange) {
+        if let Some(session) = self.sessions.get_mut(&group) {
+            session.push_back(ExpectedReply::Discard);
+            self.actions.push(RouterAction::Submit(
+                group,
+                SessionRequest::TubeRef(Box::new(tube_ref)),
+            ));
+        }
+    }
+
+    /// Drops the client's reference to a tube. `reply` is withheld until the group acknowledges this, so that a later
+    /// read sees the change.
+    pub(super) fn drop_reference(
+        &mut self,
+        tube: TubeName,
+        is_watch: bool,
+        number: u64,
+        reply: SessionReply,
+    ) -> RouteState {
+        let group = self.table.owner(&tube);
+        if !self.sessions.contains_key(&group) {
+            return RouteState::Done(reply);
+        }
+        let tube_ref = TubeRefChange {
+            tube,
+            is_watch,
+            is_add: false,
+        };
+        self.send(
+            group,
+            SessionRequest::TubeRef(Box::new(tube_ref)),
+            ExpectedReply::DropReference(number),
+        );
+        RouteState::DroppingReference(reply)
+    }
+
+    /// Completes a `use`, `watch` or `ignore` whose group has not responded in time. These commands change only the
+    /// state of the connection, so they need not fail. The group receives the references when it recovers.
+    pub(super) fn expire_reference_wait(&mut self, now: Instant) {
+        let Some(slot) = self.slots.front_mut() else {
+            return;
+        };
+        if slot
+            .reference_deadline()
+            .is_none_or(|deadline| deadline > now)
+        {
+            return;
+        }
+        match (&mut slot.state, &slot.request) {
+            (RouteState::DroppingReference(reply), _) => {
+                let reply = std::mem::replace(reply, SessionReply::InternalError);
+                slot.state = RouteState::Done(reply);
+            }
+            (
+                RouteState::Sent(group),
+                SessionRequest::Beanstalk(Request::Use(tube) | Request::Watch(tube)),
+            ) if *group != self.home => {
+                let (group, tube) = (*group, tube.clone());
+                for expected in self.sessions.get_mut(&group).into_iter().flatten() {
+                    if matches!(expected, ExpectedReply::AddReference(number) if *number == self.first_number)
+                    {
+                        *expected = ExpectedReply::Discard;
+                    }
+                }
+                self.in_flight = self.in_flight.saturating_sub(1);
+                self.slots[0].state =
+                    self.on_reference_added(0, self.first_number, SessionReply::Using(tube));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn reopen_due_sessions(&mut self, now: Instant) {
+        let due: Vec<_> = self
+            .reopen_at
+            .iter()
+            .filter(|(_, at)| **at <= now)
+            .collect();
+        let due: Vec<_> = due.into_iter().map(|(group, _)| *group).collect();
+        for group in due {
+            self.open(group);
+        }
+    }
+}

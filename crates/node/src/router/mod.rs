@@ -1,0 +1,394 @@
+//! The router of one client connection in a sharded cluster. It makes the client's sessions in several groups behave
+//! like one session on one server.
+//!
+//! The router keeps the connection's state (used tube, watch list and reserved jobs) and a pipeline with one [`Slot`]
+//! per request. [`Router::drive`] starts the queued requests in order. Each is answered locally, sent to the group that
+//! owns its tube or job, sent to all groups, or run as a reserve across several groups. A group session replies in
+//! request order, so a queue of [`ExpectedReply`] per group matches replies to slots.
+//!
+//! Invariants:
+//! - Replies reach the client in request order.
+//! - Consecutive commands for the same group are pipelined. A command for a different group waits for their replies,
+//!   because two logs have no common order.
+//! - A request that involves several groups, or changes the used tube or the watch list, starts only at the front of
+//!   the pipeline.
+//!
+//! The router does no I/O and reads no clock. Its caller passes in the time and runs the returned [`RouterAction`]s.
+//! See design 17.3 to 17.5.
+
+mod confirm;
+mod drain;
+mod events;
+mod gather;
+mod group_sessions;
+mod messages;
+mod pending;
+mod plan;
+mod reserve;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use trellis_queue::RoutingTable;
+use trellis_types::{GroupId, JobId, TubeName, limits};
+use trellis_wire::beanstalk::Request;
+
+use self::{
+    gather::PartialReplies,
+    pending::{Confirmation, MultiGroupReserve},
+};
+use crate::{
+    CloseReason, SessionReply, SessionRequest, TubeRefChange, request::RequestStats,
+    spare_capacity::SpareCapacity as _,
+};
+
+pub(crate) use messages::{
+    EventCallback, GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability, RouterHandle,
+    RouterInput,
+};
+
+/// How long `use`, `watch` and `ignore` wait for the tube's group to update the tube reference. It is also the delay
+/// before a lost session with tube references is reopened.
+const REFERENCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The delay before a command is retried because the routing table is changing or out of date.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// An effect for the router's caller to perform. Actions must be performed in order.
+#[derive(Debug)]
+pub(crate) enum RouterAction {
+    /// Open a session in this group. Messages for it may follow before it is established.
+    Open(GroupId),
+    /// Send a request to the session in this group.
+    Submit(GroupId, SessionRequest),
+    /// Send a control message, such as a poll, to the session in this group.
+    Control(GroupId, GroupRequest),
+    /// Count a command in the statistics.
+    RecordStats(RequestStats),
+    /// Send a reply to the client.
+    Reply(SessionReply),
+    /// Close the client's connection and all its group sessions.
+    Close(CloseReason),
+}
+
+pub(crate) struct Router {
+    table: Arc<RoutingTable>,
+    home: GroupId,
+    /// How long a command may wait for a group.
+    group_timeout: Duration,
+    used: TubeName,
+    watched: Vec<TubeName>,
+    /// The requests that have not been answered to the client, oldest first.
+    slots: VecDeque<Slot>,
+    /// The total size of the requests in `slots`.
+    bytes: usize,
+    /// The number of the first slot. Slots are numbered consecutively, so a number stays valid while the indexes shift.
+    first_number: u64,
+    /// The open group sessions, each with the replies that are expected from it, in order.
+    sessions: BTreeMap<GroupId, VecDeque<ExpectedReply>>,
+    /// The number of single-group commands that have been sent and not answered. All of them went to `active_group`.
+    in_flight: usize,
+    active_group: GroupId,
+    /// The jobs that the client has reserved, according to the replies so far. Some of the reservations may have
+    /// expired.
+    reserved_jobs: BTreeSet<JobId>,
+    /// The groups that failed to answer a poll, each with the time when it was marked or last polled. A reserve does
+    /// not wait for them if another group has a job.
+    unresponsive: BTreeMap<GroupId, Instant>,
+    /// When to reopen the session in each unreachable group that owns a tube that the client uses or watches.
+    reopen_at: BTreeMap<GroupId, Instant>,
+    /// The node is in drain mode (SIGUSR1) and rejects puts.
+    pub(crate) draining: bool,
+    /// The client has closed its sending side.
+    has_hung_up: bool,
+    /// All input from the client has been read.
+    input_ended: bool,
+    /// Set after `quit`: the time at which the connection closes even if some group sessions have not ended.
+    quit_deadline: Option<Instant>,
+    /// Set when the node closes the home session gracefully. No further request starts, and the connection closes once
+    /// no reply is pending.
+    closing: Option<CloseReason>,
+    /// Set while the node drains: the time of the latest request or reply. Reserves are then not executed.
+    quiet_since: Option<Instant>,
+    /// While the node drains: the number and time of the latest poll for the client's reservations.
+    reservations_poll: Option<(u64, Instant)>,
+    closed: bool,
+    last_poll_number: u64,
+    actions: Vec<RouterAction>,
+}
+
+/// A request whose reply has not been sent to the client yet.
+struct Slot {
+    request: SessionRequest,
+    state: RouteState,
+    /// When the request was first started. Retries do not reset this.
+    started_at: Option<Instant>,
+    /// When the request was last sent to a group.
+    sent_at: Option<Instant>,
+    /// A change of the routing table interrupted this reserve. Its `TIMED_OUT` means that it must be routed again.
+    rerouted: bool,
+}
+
+enum RouteState {
+    /// The request waits for its turn and, if a time is given, until then.
+    Queued(Option<Instant>),
+    Sent(GroupId),
+    Gathering(PartialReplies),
+    Reserving(MultiGroupReserve),
+    /// A reserved job is withheld until its group confirms that the reservation is still valid.
+    Confirming(Confirmation),
+    /// The reply is withheld until the tube's group has dropped the client's reference to the tube.
+    DroppingReference(SessionReply),
+    Done(SessionReply),
+}
+
+/// The purpose of a reply that is expected from a group session. The numbers identify slots.
+#[derive(Clone, Copy, Debug)]
+enum ExpectedReply {
+    /// The reply to the slot's request.
+    Reply(u64),
+    /// The acknowledgement of the tube reference that a `use` or `watch` adds.
+    AddReference(u64),
+    /// The acknowledgement that a tube reference was dropped.
+    DropReference(u64),
+    /// The result of a multi-group reserve's attempt to reserve a job in this group.
+    Reserve,
+    /// One group's part of a combined reply.
+    Part(u64),
+    /// A reply that nothing waits for.
+    Discard,
+}
+
+/// How the router executes a request.
+enum Plan {
+    /// Reply without contacting any group.
+    Reply(SessionReply),
+    /// Send the request to one group.
+    Send(GroupId, SessionRequest),
+    AddReference(TubeRefChange),
+    Ignore(TubeName),
+    /// Send the request to all groups and combine their replies.
+    Gather,
+    MultiGroupReserve,
+    Quit,
+}
+
+impl Slot {
+    /// Returns the time until which a `use`, `watch` or `ignore` waits for the tube's group to acknowledge it.
+    fn reference_deadline(&self) -> Option<Instant> {
+        let changes_reference = matches!(
+            &self.request,
+            SessionRequest::Beanstalk(Request::Use(_) | Request::Watch(_) | Request::Ignore(_))
+        );
+        let started_at = self.started_at.filter(|_| changes_reference);
+        started_at.map(|started_at| started_at + REFERENCE_TIMEOUT)
+    }
+}
+
+impl Router {
+    pub(crate) fn new(home: GroupId, table: Arc<RoutingTable>, group_timeout: Duration) -> Self {
+        let default = TubeName::default_tube();
+        let owner = table.owner(&default);
+        let mut router = Self {
+            table,
+            home,
+            group_timeout,
+            used: default.clone(),
+            watched: vec![default],
+            slots: VecDeque::new(),
+            bytes: 0,
+            first_number: 0,
+            sessions: BTreeMap::new(),
+            in_flight: 0,
+            active_group: home,
+            reserved_jobs: BTreeSet::new(),
+            unresponsive: BTreeMap::new(),
+            reopen_at: BTreeMap::new(),
+            draining: false,
+            has_hung_up: false,
+            input_ended: false,
+            quit_deadline: None,
+            closing: None,
+            quiet_since: None,
+            reservations_poll: None,
+            closed: false,
+            last_poll_number: 0,
+            actions: Vec::new(),
+        };
+        router.open(home);
+        router.open(owner);
+        router
+    }
+
+    pub(crate) fn take_actions(&mut self) -> Vec<RouterAction> {
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Whether the client is waiting for a job in several groups.
+    pub(crate) fn is_multi_group_waiter(&self) -> bool {
+        let first = self.slots.front();
+        first.is_some_and(
+            |slot| matches!(&slot.state, RouteState::Reserving(reserve) if reserve.is_waiting()),
+        )
+    }
+
+    /// Whether the client has reserved a job outside its home group.
+    pub(crate) fn has_remote_jobs(&self) -> bool {
+        // Job IDs sort by group, so checking both ends is enough.
+        let ends = [self.reserved_jobs.first(), self.reserved_jobs.last()];
+        ends.into_iter()
+            .flatten()
+            .any(|job| job.group() != self.home)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.slots.len() >= limits::CONNECTION_PIPELINE_MAX
+            || self.bytes >= limits::CONNECTION_ROUTED_BYTES
+    }
+
+    pub(crate) fn enqueue(&mut self, requests: Vec<SessionRequest>, now: Instant) {
+        if self.input_ended || self.closing.is_some() {
+            return;
+        }
+        self.record_activity(now);
+        self.bytes += requests
+            .iter()
+            .map(SessionRequest::memory_bytes)
+            .sum::<usize>();
+        self.slots.extend(requests.into_iter().map(|request| Slot {
+            request,
+            state: RouteState::Queued(None),
+            started_at: None,
+            sent_at: None,
+            rerouted: false,
+        }));
+    }
+
+    /// Handles the client closing its sending side. Reserves no longer block after that.
+    pub(crate) fn on_hang_up(&mut self) {
+        if !std::mem::replace(&mut self.has_hung_up, true) {
+            let sessions = self.sessions.keys();
+            let actions =
+                sessions.map(|group| RouterAction::Control(*group, GroupRequest::HalfClose));
+            self.actions.extend(actions);
+        }
+    }
+
+    /// Handles the end of the client's input, once all of it has been read.
+    pub(crate) fn on_input_end(&mut self) {
+        self.on_hang_up();
+        self.input_ended = true;
+    }
+
+    /// Whether the first request is waiting for a reply that the client must receive before a graceful close. Reserves
+    /// are excluded, because the connection would close while the client works on the job.
+    fn has_pending_reply(&self) -> bool {
+        self.slots.front().is_some_and(|slot| match &slot.state {
+            RouteState::Sent(group) => {
+                self.sessions.contains_key(group) && !is_reserve(&slot.request)
+            }
+            RouteState::Gathering(_) | RouteState::DroppingReference(_) => true,
+            RouteState::Queued(_)
+            | RouteState::Reserving(_)
+            | RouteState::Confirming(_)
+            | RouteState::Done(_) => false,
+        })
+    }
+
+    /// Makes all progress that is possible now. Returns when to call it again if no event arrives.
+    pub(crate) fn drive(&mut self, now: Instant) -> Option<Instant> {
+        self.reopen_due_sessions(now);
+        self.on_timer(now);
+        self.expire_reference_wait(now);
+        let mut index = 0_usize;
+        loop {
+            index = index.saturating_sub(self.flush(now));
+            while let Some(slot) = self.slots.get(index)
+                && !matches!(slot.state, RouteState::Queued(_))
+            {
+                index += 1;
+            }
+            if self.closed || index >= self.slots.len() || !self.start_request(index, now) {
+                break;
+            }
+        }
+        self.flush(now);
+        self.poll_confirmation(now);
+        if self.input_ended && self.slots.is_empty() {
+            self.close(CloseReason::HalfClosed);
+        }
+        if let Some(reason) = self.closing
+            && !self.has_pending_reply()
+        {
+            self.close(reason);
+        }
+        self.next_wakeup(now)
+    }
+
+    fn close(&mut self, reason: CloseReason) {
+        if !std::mem::replace(&mut self.closed, true) {
+            self.actions.push(RouterAction::Close(reason));
+        }
+    }
+
+    /// Emits the completed replies at the front of the pipeline, and returns their number.
+    fn flush(&mut self, now: Instant) -> usize {
+        let mut flushed = 0;
+        while self.refused_reserve().is_none() && self.emit_first(now) {
+            flushed += 1;
+        }
+        self.slots.release_spare();
+        self.watched.release_spare();
+        self.sessions.values_mut().for_each(VecDeque::release_spare);
+        flushed
+    }
+
+    /// Emits the reply to the first request if it is complete, and returns whether it did.
+    fn emit_first(&mut self, now: Instant) -> bool {
+        let first = self
+            .slots
+            .pop_front_if(|slot| matches!(slot.state, RouteState::Done(_)));
+        let Some(Slot {
+            state: RouteState::Done(reply),
+            request,
+            ..
+        }) = first
+        else {
+            return false;
+        };
+        self.bytes = self.bytes.saturating_sub(request.memory_bytes());
+        self.first_number += 1;
+        self.actions.push(RouterAction::Reply(reply));
+        self.record_activity(now);
+        true
+    }
+
+    fn next_wakeup(&self, now: Instant) -> Option<Instant> {
+        let mut later = self.slots.iter().skip(1);
+        let next_queued = later.find(|slot| matches!(slot.state, RouteState::Queued(_)));
+        let slots = self.slots.iter().take(1).chain(next_queued);
+        let slots = slots.filter_map(|slot| match &slot.state {
+            RouteState::Queued(not_before) => *not_before,
+            RouteState::Gathering(gathering) => Some(gathering.deadline()),
+            RouteState::Reserving(reserve) => reserve.next_wakeup(now, self.group_timeout),
+            RouteState::Confirming(confirming) => confirming.retry_at(),
+            RouteState::Sent(_) | RouteState::DroppingReference(_) => slot.reference_deadline(),
+            RouteState::Done(_) => None,
+        });
+        let others = self.reopen_at.values().copied().chain(self.quit_deadline);
+        // Anything that was already due is waiting for an event, not for a timer.
+        slots.chain(others).filter(|at| *at > now).min()
+    }
+}
+
+fn is_reserve(request: &SessionRequest) -> bool {
+    matches!(
+        request.as_beanstalk(),
+        Some(Request::Reserve | Request::ReserveWithTimeout(_))
+    )
+}

@@ -1,0 +1,310 @@
+//! Decides which group receives each request of a client, and starts the request.
+
+use std::time::{Duration, Instant};
+
+use trellis_types::{Seconds, TubeName, limits};
+use trellis_wire::beanstalk::Request;
+
+use super::{
+    ExpectedReply, Plan, REFERENCE_TIMEOUT, RouteState, Router, RouterAction, Slot,
+    gather::PartialReplies,
+};
+use crate::{RoutedRequest, SessionReply, SessionRequest, TubeRefChange};
+
+/// How long `quit` waits for the groups to release the client's jobs.
+const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Router {
+    /// Starts the request at `index` if it is its turn. Returns false if the pipeline has to wait.
+    pub(super) fn start_request(&mut self, index: usize, now: Instant) -> bool {
+        let slot = &self.slots[index];
+        if self.closing.is_some()
+            || self.quit_deadline.is_some()
+            || matches!(slot.state, RouteState::Queued(Some(not_before)) if not_before > now)
+        {
+            return false;
+        }
+        let waited = slot
+            .started_at
+            .map_or(Duration::ZERO, |started_at| now - started_at);
+        let plan = self.plan(index, now);
+        let may_start = match &plan {
+            Plan::Send(group, _) => {
+                !self.is_blocked(index) && (self.in_flight == 0 || self.active_group == *group)
+            }
+            Plan::Reply(_) => !self.is_blocked(index),
+            _ => index == 0,
+        };
+        if !may_start {
+            return false;
+        }
+        let slot = &mut self.slots[index];
+        if slot.started_at.is_none() {
+            slot.started_at = Some(now);
+            self.actions
+                .push(RouterAction::RecordStats(slot.request.stats()));
+        }
+        let number = self.first_number + index as u64;
+        let state = match plan {
+            Plan::Reply(reply) => RouteState::Done(reply),
+            Plan::Send(group, request) => {
+                if waited >= self.group_timeout
+                    && !may_keep_waiting(&self.slots[index].request, waited)
+                {
+                    RouteState::Done(timeout_reply(&request))
+                } else {
+                    self.send(group, request, ExpectedReply::Reply(number));
+                    self.slots[index].sent_at = Some(now);
+                    (self.in_flight, self.active_group) = (self.in_flight + 1, group);
+                    RouteState::Sent(group)
+                }
+            }
+            Plan::AddReference(tube_ref) => {
+                let group = self.table.owner(&tube_ref.tube);
+                if waited >= REFERENCE_TIMEOUT && group != self.home {
+                    self.reopen_at
+                        .entry(group)
+                        .or_insert(now + REFERENCE_TIMEOUT);
+                    self.on_reference_added(index, number, SessionReply::Using(tube_ref.tube))
+                } else if waited >= self.group_timeout {
+                    RouteState::Done(SessionReply::InternalError)
+                } else {
+                    self.send(
+                        group,
+                        SessionRequest::TubeRef(Box::new(tube_ref)),
+                        ExpectedReply::AddReference(number),
+                    );
+                    (self.in_flight, self.active_group) = (self.in_flight + 1, group);
+                    RouteState::Sent(group)
+                }
+            }
+            Plan::Ignore(tube) => {
+                let position = self.watched.iter().position(|name| *name == tube);
+                let tube = position.map(|watched_index| self.watched.swap_remove(watched_index));
+                let reply = SessionReply::Watching(self.watched.len());
+                match tube {
+                    Some(tube) => self.drop_reference(tube, true, number, reply),
+                    None => RouteState::Done(reply),
+                }
+            }
+            Plan::Gather => {
+                let groups: Vec<_> = self.live_groups().collect();
+                for group in &groups {
+                    let request = self.with_tubes(&self.slots[index].request, Vec::new());
+                    self.send(*group, request, ExpectedReply::Part(number));
+                }
+                RouteState::Gathering(PartialReplies::new(
+                    &self.slots[index].request,
+                    groups,
+                    now,
+                    self.group_timeout,
+                ))
+            }
+            Plan::MultiGroupReserve => {
+                self.start_reserve(index, now);
+                return true;
+            }
+            Plan::Quit => {
+                self.quit_deadline = Some(now + QUIT_TIMEOUT);
+                let sessions: Vec<_> = self.sessions.keys().copied().collect();
+                for group in sessions {
+                    self.send(
+                        group,
+                        SessionRequest::Beanstalk(Request::Quit),
+                        ExpectedReply::Discard,
+                    );
+                }
+                return false;
+            }
+        };
+        self.slots[index].state = state;
+        true
+    }
+
+    /// Whether the request at `index` must wait for the first one, whose result could affect it.
+    pub(super) fn is_blocked(&self, index: usize) -> bool {
+        let first = self.slots.front().filter(|_| index > 0);
+        first.is_some_and(|slot| match &slot.state {
+            RouteState::Gathering(_)
+            | RouteState::Reserving(_)
+            | RouteState::Confirming(_)
+            | RouteState::DroppingReference(_) => true,
+            RouteState::Sent(_) => matches!(
+                &slot.request,
+                SessionRequest::Beanstalk(Request::Use(_) | Request::Watch(_))
+            ),
+            RouteState::Queued(_) | RouteState::Done(_) => false,
+        })
+    }
+
+    pub(super) fn plan(&self, index: usize, now: Instant) -> Plan {
+        let slot = &self.slots[index];
+        let request = &slot.request;
+        let command = match request {
+            SessionRequest::Beanstalk(command) => command,
+            SessionRequest::Invalid { error, .. } => {
+                return Plan::Reply(SessionReply::Invalid(*error));
+            }
+            SessionRequest::Command(_) | SessionRequest::Routed(_) | SessionRequest::TubeRef(_) => {
+                return Plan::Send(self.home, request.clone());
+            }
+        };
+        let send_to = |group| Plan::Send(group, self.with_tubes(request, Vec::new()));
+        let add_reference = |tube: &TubeName, is_watch| {
+            Plan::AddReference(TubeRefChange {
+                tube: tube.clone(),
+                is_watch,
+                is_add: true,
+            })
+        };
+        // There is no wildcard arm, so that the compiler demands a route for every new command.
+        match command {
+            Request::Quit => Plan::Quit,
+            Request::Use(tube) if *tube == self.used => {
+                Plan::Reply(SessionReply::Using(tube.clone()))
+            }
+            Request::Use(tube) => add_reference(tube, false),
+            Request::Watch(tube) if self.watched.contains(tube) => {
+                Plan::Reply(SessionReply::Watching(self.watched.len()))
+            }
+            Request::Watch(_) if self.watched.len() >= limits::WATCH_NAMES_MAX_DEFAULT => {
+                Plan::Reply(SessionReply::OutOfMemory)
+            }
+            Request::Watch(tube) => add_reference(tube, true),
+            Request::Ignore(tube) if self.watched == [tube.clone()] => {
+                Plan::Reply(SessionReply::NotIgnored)
+            }
+            Request::Ignore(tube) => Plan::Ignore(tube.clone()),
+            Request::ListTubeUsed => Plan::Reply(SessionReply::Using(self.used.clone())),
+            Request::ListTubesWatched => Plan::Reply(SessionReply::Tubes(self.watched.clone())),
+
+            Request::Put { .. } if self.draining => Plan::Reply(SessionReply::Draining),
+            Request::Put { .. }
+            | Request::PeekReady
+            | Request::PeekDelayed
+            | Request::PeekBuried
+            | Request::Kick { .. } => send_to(self.table.owner(&self.used)),
+            Request::StatsTube(tube) | Request::PauseTube { tube, .. } => {
+                send_to(self.table.owner(tube))
+            }
+            Request::Delete(job)
+            | Request::Release { job, .. }
+            | Request::Bury { job, .. }
+            | Request::Touch(job)
+            | Request::ReserveJob(job)
+            | Request::KickJob(job)
+            | Request::Peek(job)
+            | Request::StatsJob(job) => send_to(self.group_of_job(*job)),
+            Request::Stats | Request::ListTubes => Plan::Gather,
+
+            Request::Reserve | Request::ReserveWithTimeout(_) if self.quiet_since.is_some() => {
+                Plan::Reply(SessionReply::TimedOut)
+            }
+            Request::Reserve | Request::ReserveWithTimeout(_) => {
+                let groups = self.reserve_groups();
+                let mut groups = groups.iter();
+                match (groups.next(), groups.next()) {
+                    (Some(only), None) => {
+                        let request = with_remaining_timeout(slot, now);
+                        Plan::Send(*only, self.with_tubes(&request, self.watched.clone()))
+                    }
+                    _ => Plan::MultiGroupReserve,
+                }
+            }
+        }
+    }
+
+    /// Attaches the used tube and `watched` to a command, because a group session does not keep them.
+    pub(super) fn with_tubes(
+        &self,
+        request: &SessionRequest,
+        watched: Vec<TubeName>,
+    ) -> SessionRequest {
+        match request {
+            SessionRequest::Beanstalk(command) => SessionRequest::Routed(Box::new(RoutedRequest {
+                request: command.clone(),
+                used: self.used.clone(),
+                watched,
+            })),
+            other => other.clone(),
+        }
+    }
+}
+
+/// Returns the slot's request, with the timeout of a reserve reduced by the time already spent.
+fn with_remaining_timeout(slot: &Slot, now: Instant) -> SessionRequest {
+    match (&slot.request, slot.started_at) {
+        (SessionRequest::Beanstalk(Request::ReserveWithTimeout(timeout)), Some(started_at)) => {
+            let waited = (now - started_at).as_secs();
+            let remaining = u64::from(timeout.0).saturating_sub(waited);
+            let remaining = Seconds(u32::try_from(remaining).unwrap_or(u32::MAX));
+            SessionRequest::Beanstalk(Request::ReserveWithTimeout(remaining))
+        }
+        (request, _) => request.clone(),
+    }
+}
+
+/// Whether a request may outlast the group timeout, because it is a reserve whose own timeout has not passed.
+fn may_keep_waiting(request: &SessionRequest, waited: Duration) -> bool {
+    match request.as_beanstalk() {
+        Some(Request::Reserve) => true,
+        Some(Request::ReserveWithTimeout(timeout)) => {
+            waited < Duration::from_secs(timeout.0.into())
+        }
+        _ => false,
+    }
+}
+
+/// Returns the reply to a command that no group accepted in time (design 9).
+fn timeout_reply(request: &SessionRequest) -> SessionReply {
+    match request.as_beanstalk() {
+        Some(Request::Put { .. }) => SessionReply::Draining,
+        _ => SessionReply::InternalError,
+    }
+}
+
+/// Whether a command can be retried even if it may have been executed: it is read-only, or its effect ends with the
+/// session.
+pub(super) fn is_retryable(request: &SessionRequest) -> bool {
+    matches!(
+        request.as_beanstalk(),
+        Some(
+            Request::Reserve
+                | Request::ReserveWithTimeout(_)
+                | Request::Peek(_)
+                | Request::PeekReady
+                | Request::PeekDelayed
+                | Request::PeekBuried
+                | Request::StatsJob(_)
+                | Request::StatsTube(_)
+                | Request::Stats
+                | Request::ListTubes
+        )
+    )
+}
+
+/// Whether the reply may report a tube as empty or missing, which is reliable only if it comes from the tube's current
+/// owner.
+pub(super) fn reports_empty_tube(request: &SessionRequest, reply: &SessionReply) -> bool {
+    let about_tube = matches!(
+        request.as_beanstalk(),
+        Some(
+            Request::PeekReady
+                | Request::PeekDelayed
+                | Request::PeekBuried
+                | Request::StatsTube(_)
+                | Request::PauseTube { .. }
+                | Request::Kick { .. }
+                | Request::Reserve
+                | Request::ReserveWithTimeout(_)
+        )
+    );
+    about_tube
+        && matches!(
+            reply,
+            SessionReply::NotFound
+                | SessionReply::TimedOut
+                | SessionReply::Kicked(0)
+                | SessionReply::TubeStats(_)
+        )
+}

@@ -1,0 +1,373 @@
+//! Tests of routers against two groups, with real session tables and state machines. They use a manual clock and no
+//! tasks.
+
+mod drain;
+mod random;
+mod routing;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use trellis_queue::{GroupEntry, LeaderCommand, RoutingRule, RoutingTable};
+use trellis_types::{ConnectionId, GroupId, IncarnationId, JobId, SessionId, Timestamp, TubeName};
+use trellis_wire::beanstalk::Request;
+
+use super::{GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability, Router, RouterAction};
+use crate::{
+    CloseReason, ReplySink, SessionReply, SessionRequest,
+    reply_queue::ReplyQueue,
+    session::{
+        Phase, SessionKind,
+        tests::{COMMIT_TIMEOUT, SessionFixture, format_reply, tube},
+    },
+};
+
+const HOME: GroupId = GroupId(0);
+const REMOTE: GroupId = GroupId(1);
+
+/// Two groups and their clients. Initially, the tubes that match `away*` belong to the remote group.
+struct ShardedFixture {
+    groups: BTreeMap<GroupId, SessionFixture>,
+    clients: Vec<TestClient>,
+    version: u64,
+    /// While this is set, the events of the remote group are held back.
+    remote_is_stalled: bool,
+}
+
+struct TestClient {
+    router: Router,
+    sessions: BTreeMap<GroupId, TestSession>,
+    replies: Vec<String>,
+    reserved_jobs: Vec<JobId>,
+    is_closed: bool,
+    /// The client's node is stalled. Its events are queued until it resumes.
+    is_frozen: bool,
+}
+
+struct TestSession {
+    id: ConnectionId,
+    events: Arc<Mutex<Vec<GroupEvent>>>,
+    /// The number and tubes of the pending long poll.
+    long_poll: Option<(u64, Vec<TubeName>)>,
+}
+
+struct EventSink(Arc<Mutex<Vec<GroupEvent>>>);
+
+impl ReplySink for EventSink {
+    fn deliver(&self, replies: &mut Vec<SessionReply>) {
+        self.0
+            .lock()
+            .push(GroupEvent::Replies(std::mem::take(replies), 0));
+    }
+
+    fn close(&self, reason: CloseReason) {
+        self.0
+            .lock()
+            .push(GroupEvent::Ended(GroupSessionEnd::Closed(reason)));
+    }
+}
+
+fn table(version: u64, rules: &[(&str, GroupId)]) -> RoutingTable {
+    let groups = [HOME, REMOTE].map(|number| GroupEntry {
+        number,
+        cluster_id: [0, number.0.into()],
+        addresses: vec!["here:1".to_owned()],
+    });
+    let rules = rules.iter().map(|(pattern, to)| RoutingRule {
+        pattern: (*pattern).to_owned(),
+        to: vec![*to],
+        from: None,
+    });
+    RoutingTable::new(version, groups.to_vec(), rules)
+}
+
+impl ShardedFixture {
+    fn new() -> Self {
+        let mut groups = BTreeMap::new();
+        for number in [HOME, REMOTE] {
+            let mut group_fixture = SessionFixture::new();
+            group_fixture.apply_leader_command(LeaderCommand::JoinGroups(number));
+            groups.insert(number, group_fixture);
+        }
+        let mut sharded = Self {
+            groups,
+            clients: Vec::new(),
+            version: 0,
+            remote_is_stalled: false,
+        };
+        sharded.set_rules(&[("away*", REMOTE)]);
+        sharded
+    }
+
+    /// Installs a new routing table in both state machines and in the routers that are not frozen.
+    fn set_rules(&mut self, rules: &[(&str, GroupId)]) {
+        self.version += 1;
+        let table = table(self.version, rules);
+        let mut now = None;
+        for group_fixture in self.groups.values_mut() {
+            group_fixture.apply_leader_command(LeaderCommand::SetRouting(Box::new(table.clone())));
+            now = Some(group_fixture.now);
+        }
+        let (table, now) = (Arc::new(table), now.expect("there are groups"));
+        let running = self.clients.iter_mut().filter(|client| !client.is_frozen);
+        for client in running {
+            client.router.update_table(table.clone(), now);
+        }
+    }
+
+    fn connect(&mut self) -> usize {
+        let table = self.groups[&HOME].machine.routing().expect("a table");
+        let router = Router::new(HOME, Arc::new(table.clone()), COMMIT_TIMEOUT);
+        self.clients.push(TestClient {
+            router,
+            sessions: BTreeMap::new(),
+            replies: Vec::new(),
+            reserved_jobs: Vec::new(),
+            is_closed: false,
+            is_frozen: false,
+        });
+        self.clients.len() - 1
+    }
+
+    fn send(&mut self, index: usize, commands: impl IntoIterator<Item = Request>) {
+        let requests = commands.into_iter().map(SessionRequest::from).collect();
+        let now = self.groups[&HOME].now;
+        self.clients[index].router.enqueue(requests, now);
+        self.run_until_idle();
+    }
+
+    fn take_replies(&mut self, index: usize) -> Vec<String> {
+        std::mem::take(&mut self.clients[index].replies)
+    }
+
+    fn advance(&mut self, ms: u64) {
+        for group_fixture in self.groups.values_mut() {
+            group_fixture.advance(ms);
+        }
+        self.run_until_idle();
+    }
+
+    /// Breaks the client's link to a group, which ends its session there.
+    fn break_session(&mut self, index: usize, group: GroupId) {
+        if let Some(session) = self.clients[index].sessions.remove(&group) {
+            let group_fixture = self.groups.get_mut(&group).expect("a group");
+            group_fixture.table.disconnect(session.id);
+            let now = group_fixture.now;
+            let router = &mut self.clients[index].router;
+            router.on_group_event(group, GroupEvent::Ended(GroupSessionEnd::Lost), now);
+        }
+        self.run_until_idle();
+    }
+
+    /// Stalls the client's node. With `session_is_lost`, the remote group also ends the client's session and releases
+    /// its jobs.
+    fn freeze(&mut self, index: usize, session_is_lost: bool) {
+        let client = &mut self.clients[index];
+        client.is_frozen = true;
+        if session_is_lost && let Some(session) = client.sessions.get_mut(&REMOTE) {
+            session.long_poll = None;
+            let group_fixture = self.groups.get_mut(&REMOTE).expect("a group");
+            group_fixture.table.disconnect(session.id);
+            session
+                .events
+                .lock()
+                .push(GroupEvent::Ended(GroupSessionEnd::Lost));
+        }
+        self.run_until_idle();
+    }
+
+    fn unfreeze(&mut self, index: usize) {
+        let machine = &self.groups[&HOME].machine;
+        let table = Arc::new(machine.routing().expect("a table").clone());
+        let now = self.groups[&HOME].now;
+        let client = &mut self.clients[index];
+        client.is_frozen = false;
+        self.deliver_events(index);
+        self.clients[index].router.update_table(table, now);
+        self.run_until_idle();
+    }
+
+    /// Runs the routers and both groups until no router has actions or events left.
+    fn run_until_idle(&mut self) {
+        for _ in 0..10_000 {
+            let mut busy = false;
+            for index in 0..self.clients.len() {
+                busy |= self.run_actions(index);
+            }
+            for group_fixture in self.groups.values_mut() {
+                group_fixture.run_effects();
+                group_fixture.commit_all();
+                group_fixture.serve_reads();
+                group_fixture.commit_all();
+            }
+            for index in 0..self.clients.len() {
+                busy |= self.deliver_events(index);
+            }
+            if !busy {
+                return;
+            }
+        }
+        panic!("the routers do not become idle");
+    }
+
+    fn run_actions(&mut self, index: usize) -> bool {
+        let now = self.groups[&HOME].now;
+        let client = &mut self.clients[index];
+        if client.is_closed || client.is_frozen {
+            return false;
+        }
+        client.router.drive(now);
+        let actions = client.router.take_actions();
+        let busy = !actions.is_empty();
+        for action in actions {
+            match action {
+                RouterAction::Open(group) => {
+                    let events = Arc::new(Mutex::new(Vec::new()));
+                    let reply_queue = ReplyQueue::new(Arc::new(EventSink(events.clone())));
+                    let group_fixture = self.groups.get_mut(&group).expect("a group");
+                    let id = group_fixture
+                        .table
+                        .open_session(SessionKind::Remote, reply_queue);
+                    let session = TestSession {
+                        id: id.expect("a session"),
+                        events,
+                        long_poll: None,
+                    };
+                    client.sessions.insert(group, session);
+                }
+                RouterAction::Submit(group, request) => {
+                    let group_fixture = self.groups.get_mut(&group).expect("a group");
+                    let mut requests = vec![request];
+                    if let Some(session) = client.sessions.get(&group) {
+                        group_fixture.table.submit(session.id, &mut requests, now);
+                    }
+                }
+                RouterAction::Control(group, control) => {
+                    let group_fixture = self.groups.get_mut(&group).expect("a group");
+                    let Some(session) = client.sessions.get_mut(&group) else {
+                        continue;
+                    };
+                    match control {
+                        GroupRequest::Poll {
+                            number,
+                            tubes,
+                            long_poll: false,
+                        } => {
+                            let availability = job_availability(group_fixture, session.id, &tubes);
+                            session
+                                .events
+                                .lock()
+                                .push(GroupEvent::PollResult(number, Some(availability)));
+                        }
+                        GroupRequest::Poll { number, tubes, .. } => {
+                            session.long_poll = Some((number, tubes))
+                        }
+                        GroupRequest::CancelPoll => session.long_poll = None,
+                        GroupRequest::EndWait => group_fixture.table.cancel_wait(session.id, now),
+                        GroupRequest::HalfClose => group_fixture.table.on_hang_up(session.id, now),
+                        GroupRequest::Requests(_) => {
+                            unreachable!("requests are sent with a separate action")
+                        }
+                    }
+                }
+                RouterAction::RecordStats(_) => {}
+                RouterAction::Reply(reply) => {
+                    if let SessionReply::Reserved { job, .. } = &reply {
+                        client.reserved_jobs.push(*job);
+                    }
+                    client.replies.push(format_reply(&reply));
+                }
+                RouterAction::Close(reason) => {
+                    client.replies.push(format!("closed: {reason:?}"));
+                    client.is_closed = true;
+                    for (group, session) in std::mem::take(&mut client.sessions) {
+                        let group_fixture = self.groups.get_mut(&group).expect("a group");
+                        group_fixture.table.disconnect(session.id);
+                    }
+                }
+            }
+        }
+        busy
+    }
+
+    fn deliver_events(&mut self, index: usize) -> bool {
+        let now = self.groups[&HOME].now;
+        let client = &mut self.clients[index];
+        if client.is_frozen {
+            return false;
+        }
+        let mut events = Vec::new();
+        let sessions = client.sessions.iter_mut();
+        for (group, session) in
+            sessions.filter(|(group, _)| **group != REMOTE || !self.remote_is_stalled)
+        {
+            if let Some((number, tubes)) = &session.long_poll {
+                let availability = job_availability(&self.groups[group], session.id, tubes);
+                if availability.ready.is_some() || availability.deadline_soon {
+                    events.push((*group, GroupEvent::PollResult(*number, Some(availability))));
+                    session.long_poll = None;
+                }
+            }
+            let queued = std::mem::take(&mut *session.events.lock());
+            events.extend(queued.into_iter().map(|event| (*group, event)));
+        }
+        let busy = !events.is_empty();
+        for (group, event) in events {
+            if matches!(event, GroupEvent::Ended(_)) {
+                client.sessions.remove(&group);
+            }
+            client.router.on_group_event(group, event, now);
+        }
+        busy
+    }
+
+    /// Returns the numbers of ready and of reserved jobs in both groups together.
+    fn jobs(&self) -> (u64, u64) {
+        let servers = self
+            .groups
+            .values()
+            .map(|group_fixture| group_fixture.machine.server());
+        servers.fold((0, 0), |(ready, reserved), server| {
+            (ready + server.ready, reserved + server.reserved)
+        })
+    }
+}
+
+fn job_availability(
+    group_fixture: &SessionFixture,
+    id: ConnectionId,
+    tubes: &[TubeName],
+) -> JobAvailability {
+    let Phase::Open(incarnation) = group_fixture.table.phase() else {
+        return JobAvailability::default();
+    };
+    let session = session_id(incarnation, id);
+    let (machine, now) = (
+        &group_fixture.machine,
+        Timestamp(group_fixture.cluster_time_ms),
+    );
+    JobAvailability {
+        ready: machine
+            .best_ready(tubes)
+            .map(|(priority, created)| (priority, now.0 - created.0)),
+        has_reservations: machine.has_reservations(session),
+        deadline_soon: machine
+            .deadline_soon_at(session)
+            .is_some_and(|at| at <= now),
+        version: machine.routing_version(),
+    }
+}
+
+fn session_id(incarnation: IncarnationId, connection: ConnectionId) -> SessionId {
+    SessionId {
+        incarnation,
+        connection,
+    }
+}
+
+fn watch_only(tubes: &[&str]) -> Vec<Request> {
+    let watch = tubes.iter().map(|name| Request::Watch(tube(name)));
+    watch
+        .chain([Request::Ignore(TubeName::default_tube())])
+        .collect()
+}

@@ -1,0 +1,154 @@
+//! The handle through which a frontend drives one session.
+
+use std::sync::Arc;
+
+use trellis_consensus::time;
+use trellis_types::ConnectionId;
+
+use crate::{
+    OpenSessionError, ReplySink, SessionRequest,
+    context::NodeContext,
+    reply_queue::ReplyQueue,
+    router::{RouterHandle, RouterInput},
+    session::SessionKind,
+};
+
+/// A frontend's handle to one session. Dropping it ends the session, including its blocked reserve and its
+/// reservations.
+///
+/// The methods may be called from any task. Replies arrive at the session's [`ReplySink`].
+pub struct Session {
+    id: ConnectionId,
+    reply_queue: Arc<ReplyQueue>,
+    context: Arc<NodeContext>,
+    /// In a sharded cluster, the channel to the client's router, which then receives all requests.
+    routing: Option<RouterHandle>,
+    /// Whether dropping the handle means that the client has disconnected. That counts as a failed delivery of the
+    /// messages that it has reserved.
+    pub(crate) drop_is_disconnect: bool,
+}
+
+impl Session {
+    pub(crate) fn new(
+        id: ConnectionId,
+        reply_queue: Arc<ReplyQueue>,
+        context: Arc<NodeContext>,
+    ) -> Self {
+        Self {
+            id,
+            reply_queue,
+            context,
+            routing: None,
+            drop_is_disconnect: true,
+        }
+    }
+
+    /// Opens a session of this `kind` on this node, whose replies go to `sink`.
+    pub(crate) fn open(
+        context: &Arc<NodeContext>,
+        kind: SessionKind,
+        sink: Arc<dyn ReplySink>,
+    ) -> Result<Self, OpenSessionError> {
+        let reply_queue = ReplyQueue::new(sink);
+        let id = context.with_sessions(|table| table.open_session(kind, reply_queue.clone()))?;
+        Ok(Self::new(id, reply_queue, context.clone()))
+    }
+
+    /// Creates a handle for a client whose requests go through a router.
+    pub(crate) fn routed(
+        id: ConnectionId,
+        reply_queue: Arc<ReplyQueue>,
+        context: Arc<NodeContext>,
+        routing: RouterHandle,
+    ) -> Self {
+        Self {
+            id,
+            reply_queue,
+            context,
+            routing: Some(routing),
+            drop_is_disconnect: true,
+        }
+    }
+
+    /// Returns the session's connection ID, which this process does not reuse.
+    pub fn id(&self) -> ConnectionId {
+        self.id
+    }
+
+    /// Submits requests in order, without waiting, and leaves `requests` empty.
+    ///
+    /// Replies that need neither the log nor a read may reach the sink before this returns.
+    pub fn submit(&self, requests: &mut Vec<SessionRequest>) {
+        if requests.is_empty() {
+            return;
+        }
+        if let Some(routing) = &self.routing {
+            routing.send(RouterInput::Requests(std::mem::take(requests)));
+            return;
+        }
+        let now = time::now();
+        self.context
+            .with_sessions(|table| table.submit(self.id, requests, now));
+    }
+
+    /// Returns whether the frontend may read more requests. That requires capacity both in the session's pipeline and
+    /// in the node's budget (design 11).
+    pub fn may_read(&self) -> bool {
+        !self.reply_queue.is_full() && self.context.budget.has_capacity()
+    }
+
+    /// Waits until [`Self::may_read`] is true. The caller should watch the socket for a hang-up meanwhile.
+    pub async fn wait_readable(&self) {
+        while !self.may_read() {
+            if self.reply_queue.is_full() {
+                self.reply_queue.wait_not_full().await;
+            } else {
+                self.context.budget.wait_for_capacity().await;
+            }
+        }
+    }
+
+    /// Waits until the node's budget has capacity for a body of `bytes`.
+    ///
+    /// Nothing is reserved, so that a client that announces a large body and sends nothing blocks nobody.
+    pub async fn wait_for_capacity(&self, bytes: usize) {
+        // A body that needed the whole budget would be starved by smaller ones.
+        let bytes = bytes.min(self.context.budget.max() / 2);
+        self.context.budget.wait_until_fits(bytes).await;
+    }
+
+    /// Reports that the client has half-closed, although some of its input is still unread. A blocked reserve is
+    /// canceled, and later reserves do not block.
+    pub fn on_hang_up(&self) {
+        if let Some(routing) = &self.routing {
+            return routing.send(RouterInput::HungUp);
+        }
+        let now = time::now();
+        self.context
+            .with_sessions(|table| table.on_hang_up(self.id, now));
+    }
+
+    /// Reports that the client has half-closed and that all its requests are submitted. They are executed without
+    /// blocking, and then the sink is closed. Later requests are dropped.
+    pub fn on_input_ended(&self) {
+        if let Some(routing) = &self.routing {
+            return routing.send(RouterInput::HalfClosed);
+        }
+        let now = time::now();
+        self.context
+            .with_sessions(|table| table.on_input_ended(self.id, now));
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        if let Some(routing) = &self.routing {
+            return routing.send(RouterInput::Disconnected);
+        }
+        self.context
+            .with_sessions(|table| match self.drop_is_disconnect {
+                true => table.disconnect(self.id),
+                false => table.abandon(self.id),
+            });
+    }
+}

@@ -1,0 +1,177 @@
+//! Passes the outcome of each applied entry to this node's sessions and metrics.
+
+use std::sync::Arc;
+
+use trellis_consensus::{ApplyObserver, Membership, Position, time};
+use trellis_queue::{LEVEL_3, LEVEL_4, Machine, Outcome, managed::Totals};
+use trellis_types::Timestamp;
+
+use super::unrouted::close_unrouted_clients;
+use crate::{
+    context::NodeContext,
+    session::{AppliedEntry, Effects, Phase},
+};
+
+/// The data plane's [`ApplyObserver`]. It produces the replies to this node's own clients from the entries that the
+/// node applies (design 5.4).
+pub struct DataPlaneObserver {
+    context: Arc<NodeContext>,
+    /// The effects of the current round of entries. They run when it ends, so that a connection gets one write per
+    /// round.
+    effects: Effects,
+    puts_refused: bool,
+    level: u32,
+}
+
+impl DataPlaneObserver {
+    pub(crate) fn new(context: Arc<NodeContext>) -> Self {
+        Self {
+            context,
+            effects: Effects::default(),
+            puts_refused: false,
+            level: 0,
+        }
+    }
+
+    /// Copies the replicated "puts refused" flag to the session table, which then rejects puts locally. A put that only
+    /// the state machine rejected would still be written to the log, on disks that are short of space.
+    fn sync_puts_refused(&mut self, machine: &Machine) {
+        let refused = machine.server().puts_refused;
+        if refused != self.puts_refused {
+            self.puts_refused = refused;
+            self.context.sessions.lock().puts_refused = refused;
+        }
+    }
+}
+
+impl DataPlaneObserver {
+    /// Enables the session features that the cluster's feature level supports.
+    fn sync_feature_level(&mut self, machine: &Machine) {
+        let level = machine.feature_level();
+        if std::mem::replace(&mut self.level, level) != level {
+            let outbound = &mut self.context.sessions.lock().outbound;
+            outbound.supports_identify = level >= LEVEL_3;
+            outbound.supports_orphans = level >= LEVEL_4;
+        }
+    }
+
+    /// Publishes a changed routing table. When the first table arrives, the existing clients are disconnected, because
+    /// they have no router.
+    fn sync_routing_table(&self, machine: &Machine) {
+        if machine.routing_version() != self.context.sharding.version()
+            && self.context.sharding.update_table(machine)
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(close_unrouted_clients(self.context.clone()));
+        }
+    }
+}
+
+impl ApplyObserver for DataPlaneObserver {
+    fn on_applied(
+        &mut self,
+        position: Position,
+        _: Timestamp,
+        outcome: Outcome,
+        machine: &Machine,
+    ) {
+        self.sync_puts_refused(machine);
+        self.sync_feature_level(machine);
+        self.sync_routing_table(machine);
+        // A starting node replays old entries, which must not be counted or logged again. It is neither the leader nor
+        // open at that point.
+        if (outcome.totals != Totals::default()
+            || !outcome.timings.is_empty()
+            || outcome.excused_deliveries > 0)
+            && (self.context.leader.lock().is_some()
+                || matches!(*self.context.phase.borrow(), Phase::Open(_)))
+        {
+            let mut metrics = self.context.queue_metrics.lock();
+            metrics.totals = metrics.totals.plus(&outcome.totals);
+            metrics.excused_deliveries += outcome.excused_deliveries;
+            metrics.observe(&outcome.timings, machine);
+            drop(metrics);
+            let mut log = self.context.discards.lock();
+            for (queue, job, reason) in outcome.discarded {
+                log.add(queue, job, reason);
+            }
+        }
+        if outcome.events.is_empty() {
+            return;
+        }
+        let now = time::now();
+        let mut sessions = self.context.sessions.lock();
+        sessions.metrics.observe_entry(&outcome.events);
+        let entry = AppliedEntry {
+            term: position.term,
+            machine,
+            bodies: &*self.context.bodies,
+            now,
+        };
+        sessions.on_entry_applied(&outcome.events, &entry);
+        self.effects.merge(sessions.take_effects());
+    }
+
+    fn on_membership(&mut self, _: &Membership) {}
+
+    fn on_state_replaced(&mut self, machine: &Machine, _: Option<Position>) {
+        self.sync_puts_refused(machine);
+        self.sync_feature_level(machine);
+        self.sync_routing_table(machine);
+        let mut sessions = self.context.sessions.lock();
+        sessions.on_snapshot_installed(machine);
+        self.effects.merge(sessions.take_effects());
+    }
+
+    fn on_round_end(&mut self) {
+        if !self.effects.is_empty() {
+            let effects = std::mem::take(&mut self.effects);
+            self.context.run_effects(effects);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_consensus::testing::MemoryState;
+    use trellis_queue::Event;
+    use trellis_types::{Epoch, IncarnationId, NodeId};
+
+    use super::*;
+    use crate::{CloseReason, DataPlane, NodeSettings, ServingState};
+
+    /// An entry's effects run at the end of its round. If they published the phase that was current when the entry was
+    /// applied, a node that was fenced in between would report that it is serving.
+    #[test]
+    fn fencing_during_an_apply_round_is_not_undone_at_its_end() {
+        let node = NodeId(1);
+        let data_plane =
+            DataPlane::new(node, NodeSettings::default(), Arc::new(MemoryState::new()));
+        let (mut observer, context) = (data_plane.apply_observer(), data_plane.0.clone());
+        let incarnation = IncarnationId {
+            node,
+            epoch: Epoch(1),
+        };
+        context.with_sessions(|sessions| sessions.begin_opening(incarnation));
+        let outcome = Outcome {
+            events: vec![Event::Opened(incarnation)],
+            changes: Vec::new(),
+            ..Outcome::default()
+        };
+        let position = Position {
+            term: 1,
+            leader: node,
+            index: 1,
+        };
+        observer.on_applied(position, Timestamp(0), outcome, &Machine::new());
+        context.with_sessions(|sessions| sessions.fence(CloseReason::Fenced));
+        observer.on_round_end();
+
+        assert!(matches!(
+            *data_plane.serving_state().borrow(),
+            ServingState::Closed { .. }
+        ));
+        assert_eq!(*context.phase.borrow(), Phase::Fenced);
+        assert!(!data_plane.is_ready());
+    }
+}

@@ -1,0 +1,111 @@
+//! Proposes the commands that open, suspend, resume and expire incarnations.
+
+use std::time::Duration;
+
+use trellis_consensus::time;
+use trellis_queue::{LEVEL_4, LeaderCommand, Machine};
+use trellis_types::IncarnationId;
+
+use super::{LeaderTask, ProposalKind};
+
+/// The first feature level at which reservations can be revoked.
+const REVOCATION_LEVEL: u32 = 2;
+const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+
+impl LeaderTask {
+    /// Proposes `commands` in one entry. Before an incarnation is suspended, expired or replaced, the entry revokes the
+    /// reservations that none of its clients can have received.
+    pub(super) async fn propose_incarnation_changes(&mut self, commands: Vec<LeaderCommand>) {
+        let mut expanded = Vec::with_capacity(commands.len());
+        let mut resumed = Vec::new();
+        for command in commands {
+            match command {
+                LeaderCommand::SuspendIncarnation(incarnation) => {
+                    self.revoke_reservations(incarnation, &mut expanded)
+                }
+                LeaderCommand::ExpireIncarnation(incarnation) => {
+                    self.revoke_reservations(incarnation, &mut expanded);
+                    self.orphan_reservations(incarnation, &mut expanded);
+                }
+                LeaderCommand::OpenIncarnation(IncarnationId { node, .. }) => {
+                    let previous = self
+                        .consensus
+                        .with_machine(|machine| machine.incarnation(node));
+                    if let Some(previous) = previous.and_then(|view| view.open) {
+                        self.revoke_reservations(previous, &mut expanded);
+                        self.orphan_reservations(previous, &mut expanded);
+                    }
+                }
+                LeaderCommand::ResumeIncarnation(incarnation) => {
+                    resumed.push((incarnation, self.leases.revocations(incarnation)));
+                }
+                _ => {}
+            }
+            if !expanded.contains(&command) {
+                expanded.push(command);
+            }
+        }
+        self.propose(Vec::new(), expanded, ProposalKind::Incarnations(resumed))
+            .await;
+    }
+
+    fn revoke_reservations(
+        &mut self,
+        incarnation: IncarnationId,
+        commands: &mut Vec<LeaderCommand>,
+    ) {
+        let lease_expiry = self.leases.revoke(incarnation);
+        // Suspend first, or the revoked jobs would go back to the same node's waiters.
+        commands.push(LeaderCommand::SuspendIncarnation(incarnation));
+        let level = self.consensus.with_machine(Machine::feature_level);
+        if level >= REVOCATION_LEVEL {
+            commands.push(LeaderCommand::RevokeReservations {
+                incarnation,
+                after: lease_expiry,
+            });
+        }
+    }
+
+    /// Lets the reservations of an incarnation that is about to end outlive it, so that its workers can reconnect and
+    /// finish them, for as long as `keep_reservations` allows.
+    fn orphan_reservations(
+        &mut self,
+        incarnation: IncarnationId,
+        commands: &mut Vec<LeaderCommand>,
+    ) {
+        let age = self.liveness.age(incarnation, time::now());
+        let keep_ms = self.context.orphan_ms(age.unwrap_or_default());
+        if keep_ms > 0 && self.consensus.with_machine(Machine::feature_level) >= LEVEL_4 {
+            let until = self.next_timestamp().after_ms(keep_ms);
+            commands.push(LeaderCommand::OrphanReservations { incarnation, until });
+        }
+    }
+
+    /// Proposes to open an incarnation that has a stream, unless the state machine has already opened this epoch or a
+    /// later one, or the node is retired.
+    pub(super) async fn open_incarnation(&mut self, incarnation: IncarnationId) {
+        let (is_new, retired) = self.consensus.with_machine(|machine| {
+            let highest = machine
+                .incarnation(incarnation.node)
+                .map(|view| view.highest_epoch);
+            (
+                highest.is_none_or(|epoch| epoch < incarnation.epoch),
+                machine.is_retired(incarnation.node),
+            )
+        });
+        let now = time::now();
+        if !is_new || retired {
+            self.open_proposed_at.remove(&incarnation);
+            return;
+        }
+        if self
+            .open_proposed_at
+            .get(&incarnation)
+            .is_none_or(|at| now.saturating_duration_since(*at) >= OPEN_RETRY_INTERVAL)
+        {
+            self.open_proposed_at.insert(incarnation, now);
+            self.propose_incarnation_changes(vec![LeaderCommand::OpenIncarnation(incarnation)])
+                .await;
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! The tasks of the data plane. They drive the state machines in `session` and `leader`, and perform their I/O.
+//!
+//! `fencing` opens incarnations and checks timeouts, `forwarder` streams batches to the leader, `leader` runs while
+//! this node leads, and `apply` turns applied entries into replies. `reads`, `claims` and `stats` serve the requests
+//! that need no entry. `notifier` and `unrouted` have work only in a sharded cluster.
+
+pub(crate) mod apply;
+mod claims;
+pub(crate) mod fencing;
+pub(crate) mod forwarder;
+pub(crate) mod leader;
+pub(crate) mod notifier;
+pub(crate) mod reads;
+pub(crate) mod stats;
+pub(crate) mod unrouted;

@@ -1,0 +1,293 @@
+//! Serves reads, such as `peek` and `stats`, without writing to the log.
+//!
+//! A linearizable read requests a read index from the leader, waits until this node has applied it, and then reads the
+//! local state machine. All queued reads share one request. A read cannot join a request that has already been sent,
+//! because that index could miss a write that completed before the read began.
+//!
+//! A *poll*, which is a reserve or pull with a timeout of zero, is treated as a read while no job is ready for it, so
+//! that idle workers write no entries. With `reads = "local"`, reads skip the read index, but polls do not. See design
+//! 6.2 and 8.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::sync::Semaphore;
+use tracing::debug;
+use trellis_consensus::{BodyStore, Role, time};
+use trellis_queue::{Machine, TubeView};
+use trellis_types::{JobId, Timestamp};
+
+use super::{
+    claims::await_holder,
+    stats::{self, ClusterCounters},
+};
+use crate::{
+    ReadConsistency, SessionReply, TubeStats,
+    context::{NodeContext, RunningParts, submit_ready_polls, wait_for_closing_sessions},
+    session::{PendingRead, ReadQuery},
+};
+
+/// The maximum number of batches of reads that are served concurrently. Each has its own read index request.
+const BATCHES_IN_FLIGHT_MAX: usize = 4;
+/// The timeout of one read index request.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
+
+/// Takes reads from the queue and serves them in batches, until the data plane shuts down.
+pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts) {
+    let permits = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT_MAX));
+    loop {
+        context.reads.wakeup.notified().await;
+        let reads = context.reads.take();
+        let reads = serve_local_reads(&context, &running, reads);
+        if reads.is_empty() {
+            continue;
+        }
+        context.reads.pending.lock().extend(reads);
+        let Ok(permit) = permits.clone().acquire_owned().await else {
+            return;
+        };
+        // Include the reads that arrived while this task waited for a permit.
+        let reads = context.reads.take();
+        let (context, running) = (context.clone(), running.clone());
+        tokio::spawn(async move {
+            serve_read_batch(&context, &running, reads).await;
+            drop(permit);
+        });
+    }
+}
+
+/// With `reads = "local"`, executes all reads except polls at once. Returns the reads that need a read index.
+fn serve_local_reads(
+    context: &Arc<NodeContext>,
+    running: &RunningParts,
+    reads: Vec<PendingRead>,
+) -> Vec<PendingRead> {
+    let now = time::now();
+    if context.settings.reads == ReadConsistency::Local {
+        let (polls, others): (Vec<_>, Vec<_>) = reads
+            .into_iter()
+            .partition(|pending| matches!(pending.query, ReadQuery::Poll(_)));
+        execute_reads(
+            context,
+            running,
+            others,
+            context.clock.estimate_at(now).unwrap_or_default(),
+        );
+        return polls;
+    }
+    reads
+}
+
+/// Gets a read index, waits until it is applied, and executes the reads. Retries with backoff until all of them have
+/// timed out or their sessions have ended.
+async fn serve_read_batch(
+    context: &Arc<NodeContext>,
+    running: &RunningParts,
+    mut reads: Vec<PendingRead>,
+) {
+    let mut backoff = BACKOFF_MIN;
+    loop {
+        reads.retain(|pending| context.with_sessions(|sessions| sessions.is_read_pending(pending)));
+        if reads.is_empty() {
+            return;
+        }
+        let result = tokio::time::timeout(READ_INDEX_TIMEOUT, read_index(context, running)).await;
+        let error = match result {
+            Ok(Ok((index, timestamp))) => {
+                match running
+                    .consensus
+                    .wait_applied(index, context.settings.commit_timeout)
+                    .await
+                {
+                    Ok(()) => {
+                        let polls =
+                            |pending: &mut PendingRead| matches!(pending.query, ReadQuery::Poll(_));
+                        let polls: Vec<_> = reads.extract_if(.., polls).collect();
+                        execute_reads(context, running, reads, timestamp);
+                        if !polls.is_empty() {
+                            wait_for_closing_sessions(context, running).await;
+                            execute_reads(context, running, polls, timestamp);
+                        }
+                        return;
+                    }
+                    Err(_) => "timed out waiting for entries to be applied".to_owned(),
+                }
+            }
+            Ok(Err(error)) => error,
+            Err(_) => "timed out waiting for a response".to_owned(),
+        };
+        debug!(error, reads = reads.len(), "no read index");
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
+        // The next request has not been sent yet, so newly queued reads can share it.
+        reads.extend(context.reads.take());
+    }
+}
+
+/// Gets a read index and the cluster time from the leader, which may be this node.
+pub(crate) async fn read_index(
+    context: &NodeContext,
+    running: &RunningParts,
+) -> Result<(u64, Timestamp), String> {
+    let role = *running.consensus.role().borrow();
+    match role {
+        Role::Leader { .. } => context
+            .read_index()
+            .await
+            .map_err(|status| status.message().to_owned()),
+        Role::Follower {
+            leader: Some(leader),
+            ..
+        }
+        | Role::Learner {
+            leader: Some(leader),
+            ..
+        } => running
+            .peers
+            .read_index(leader)
+            .await
+            .map(|reply| (reply.index, Timestamp(reply.cluster_time_ms)))
+            .map_err(|status| status.message().to_owned()),
+        _ => Err("no leader".to_owned()),
+    }
+}
+
+/// Executes the reads on this node's state machine at the cluster time `timestamp`. The caller has ensured that the
+/// state is recent enough.
+fn execute_reads(
+    context: &Arc<NodeContext>,
+    running: &RunningParts,
+    mut reads: Vec<PendingRead>,
+    timestamp: Timestamp,
+) {
+    submit_ready_polls(context, running, &mut reads);
+    reads.retain(|pending| {
+        let ReadQuery::Holder(job, holder) = pending.query else {
+            return true;
+        };
+        tokio::spawn(await_holder(
+            context.clone(),
+            running.clone(),
+            pending.clone(),
+            job,
+            holder,
+        ));
+        false
+    });
+    // Each reply lists every tube, and only the reply budget limits their total size, so they are built and delivered
+    // one at a time.
+    for pending in reads.extract_if(.., |pending| matches!(pending.query, ReadQuery::ListTubes)) {
+        let list =
+            |machine: &Machine| read_machine(machine, timestamp, &pending.query, &*context.bodies);
+        let reply = running.consensus.with_machine(list);
+        complete_reads(context, [(pending, reply)]);
+    }
+    let (stats_reads, other_reads): (Vec<_>, Vec<_>) = reads
+        .into_iter()
+        .partition(|pending| matches!(pending.query, ReadQuery::Stats | ReadQuery::StatsTube(_)));
+    let replies: Vec<_> = running.consensus.with_machine(|machine| {
+        let now = timestamp.max(machine.now());
+        other_reads
+            .iter()
+            .map(|pending| read_machine(machine, now, &pending.query, &*context.bodies))
+            .collect()
+    });
+    complete_reads(context, other_reads.into_iter().zip(replies));
+    for pending in stats_reads {
+        let (context, running) = (context.clone(), running.clone());
+        tokio::spawn(async move {
+            let reply = read_stats(&context, &running, &pending.query, timestamp).await;
+            complete_reads(&context, [(pending, reply)]);
+        });
+    }
+}
+
+fn complete_reads(
+    context: &NodeContext,
+    replies: impl IntoIterator<Item = (PendingRead, SessionReply)>,
+) {
+    let now = time::now();
+    context.with_sessions(|sessions| {
+        for (pending, reply) in replies {
+            sessions.complete_read(&pending, reply, now);
+        }
+    });
+}
+
+fn read_machine(
+    machine: &Machine,
+    now: Timestamp,
+    read: &ReadQuery,
+    bodies: &dyn BodyStore,
+) -> SessionReply {
+    let found = |job: Option<JobId>| match job.and_then(|job| machine.job(job, now)) {
+        Some(view) => SessionReply::Found {
+            job: view.id,
+            body: bodies
+                .pin_body(view.id, view.body_bytes)
+                .without_trailer(machine.trailer_bytes(view.id)),
+        },
+        None => SessionReply::NotFound,
+    };
+    match read {
+        // `submit_ready_polls` has just found no job for this poll.
+        ReadQuery::Poll(_) => SessionReply::TimedOut,
+        ReadQuery::Peek(job) => found(Some(*job)),
+        ReadQuery::PeekReady(tube) => found(machine.peek_ready(tube)),
+        ReadQuery::PeekDelayed(tube) => found(machine.peek_delayed(tube)),
+        ReadQuery::PeekBuried(tube) => found(machine.peek_buried(tube)),
+        ReadQuery::StatsJob(job) => machine
+            .job(*job, now)
+            .map_or(SessionReply::NotFound, |view| {
+                SessionReply::JobStats(Box::new(view))
+            }),
+        ReadQuery::ListTubes => SessionReply::Tubes(machine.tubes().cloned().collect()),
+        // These need other nodes, so `execute_reads` handles them separately.
+        ReadQuery::Stats | ReadQuery::StatsTube(_) | ReadQuery::Holder(..) => {
+            SessionReply::InternalError
+        }
+    }
+}
+
+/// Executes `stats` or `stats-tube`, which combine the state machine with the counters of all members.
+async fn read_stats(
+    context: &Arc<NodeContext>,
+    running: &RunningParts,
+    read: &ReadQuery,
+    timestamp: Timestamp,
+) -> SessionReply {
+    let tube = match read {
+        ReadQuery::StatsTube(tube) => Some(tube),
+        _ => None,
+    };
+    if let Some(tube) = tube
+        && running
+            .consensus
+            .with_machine(|machine| machine.tube(tube, timestamp.max(machine.now())))
+            .is_none()
+    {
+        return SessionReply::NotFound;
+    }
+    let counters: ClusterCounters = stats::collect_counters(context, running, tube).await;
+    let Some(tube) = tube else {
+        let view = running.consensus.with_machine(Machine::server);
+        return SessionReply::ServerStats(Box::new(
+            counters.into_server_stats(context, running, view),
+        ));
+    };
+    let view = running
+        .consensus
+        .with_machine(|machine| machine.tube(tube, timestamp.max(machine.now())));
+    match view {
+        None => SessionReply::NotFound,
+        Some(view) => SessionReply::TubeStats(Box::new(TubeStats {
+            view: TubeView {
+                waiting: view.waiting.saturating_add(counters.waiting),
+                ..view
+            },
+            using: counters.using,
+            watching: counters.watching,
+        })),
+    }
+}

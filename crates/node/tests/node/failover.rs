@@ -1,0 +1,464 @@
+//! Tests of node failures, partitions and restarts. Clients of the other nodes must see only a pause.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use trellis_harness::{
+    client::{Client, POLL, RESERVE, delete, put, put_with, tube},
+    data_planes::{Cluster, eventually},
+};
+use trellis_node::NodeSettings;
+use trellis_types::{JobId, NodeId};
+use trellis_wire::beanstalk::Request;
+
+/// Settings with a short node lease. They are for tests on tokio's paused clock, where a busy machine cannot make the
+/// lease expire.
+fn short_lease() -> NodeSettings {
+    NodeSettings {
+        node_lease: Duration::from_secs(4),
+        ..NodeSettings::default()
+    }
+}
+
+/// Waits until node `id` has applied exactly one blocked reserve.
+async fn wait_for_blocked_reserve(cluster: &Cluster, id: u64) {
+    eventually("wait", || {
+        match cluster.with_machine(id, |machine| machine.server().waiting) {
+            1 => Ok(()),
+            count => Err(format!("{count} wait")),
+        }
+    })
+    .await;
+}
+
+fn inserted_ids(replies: &[String]) -> Vec<u64> {
+    replies
+        .iter()
+        .map(|reply| {
+            let id = reply
+                .strip_prefix("inserted ")
+                .unwrap_or_else(|| panic!("unexpected reply {reply:?}"));
+            id.parse().expect("an id")
+        })
+        .collect()
+}
+
+/// Puts ten jobs per round, waits for their replies, and returns the job IDs. Panics if a put fails.
+async fn put_rounds(client: &Client, rounds: usize) -> Vec<u64> {
+    let mut job_ids = Vec::new();
+    for _ in 0..rounds {
+        client.send((0..10).map(|_| put("x")));
+        job_ids.extend(inserted_ids(&client.receive_many(10).await));
+    }
+    job_ids
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_followers_see_no_error_or_duplicate_when_the_leader_dies() {
+    let mut cluster = Cluster::new(3).await;
+    let leader = cluster.leader().await;
+    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let (client_a, client_b) = (cluster.client(others[0]), cluster.client(others[1]));
+    let producer = tokio::spawn(async move {
+        let mut job_ids = put_rounds(&client_a, 30).await;
+        // Keep putting, so that the leader dies while puts are in flight.
+        job_ids.extend(put_rounds(&client_a, 300).await);
+        job_ids.len() as u64
+    });
+    client_b.send((0..10).map(|_| put("y")));
+    inserted_ids(&client_b.receive_many(10).await);
+    cluster.kill(leader).await;
+    client_b.send((0..10).map(|_| put("y")));
+    inserted_ids(&client_b.receive_many(10).await);
+    let put = producer.await.expect("no panic");
+    cluster.wait_for_convergence().await;
+    let total = cluster.with_machine(others[0], |machine| machine.server().total_jobs);
+    assert_eq!(total, put + 20);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reservations_and_blocked_reserves_survive_a_failover() {
+    let mut cluster = Cluster::new(3).await;
+    let leader = cluster.leader().await;
+    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let (worker, producer) = (cluster.client(others[0]), cluster.client(others[1]));
+    assert_eq!(worker.call(put("held")).await, "inserted 1");
+    assert_eq!(worker.call(RESERVE).await, "reserved 1 held");
+    worker.send([RESERVE]);
+    cluster.kill(leader).await;
+    assert_eq!(producer.call(put("waited for")).await, "inserted 2");
+    assert_eq!(worker.receive().await, "reserved 2 waited for");
+    assert_eq!(
+        worker.call(delete(1)).await,
+        "Deleted",
+        "the reservation survived"
+    );
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ttr_continues_through_an_election() {
+    let mut cluster = Cluster::new(3).await;
+    let leader = cluster.leader().await;
+    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let (holder, waiter) = (cluster.client(others[0]), cluster.client(others[1]));
+    let put_at = Instant::now();
+    assert_eq!(holder.call(put_with("x", 0, 4)).await, "inserted 1");
+    assert_eq!(holder.call(RESERVE).await, "reserved 1 x");
+    let reserved_at = Instant::now();
+    waiter.send([RESERVE]);
+    cluster.kill(leader).await;
+    assert_eq!(waiter.receive().await, "reserved 1 x");
+    assert!(
+        put_at.elapsed() >= Duration::from_secs(4),
+        "{:?}",
+        put_at.elapsed()
+    );
+    // The upper limit allows for an election just as the TTR ends.
+    assert!(
+        reserved_at.elapsed() < Duration::from_secs(8),
+        "{:?}",
+        reserved_at.elapsed()
+    );
+    cluster.shutdown().await;
+}
+
+/// A lagging node may report a reservation after it has expired and the job has been deleted, because replies follow
+/// the order of the log. The client's commands for that job then have no effect.
+#[tokio::test(start_paused = true)]
+async fn a_reservation_that_a_lagging_node_reports_too_late_has_no_effect() {
+    let mut cluster = Cluster::new(3).await;
+    let leader = cluster.leader().await;
+    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let (lagging, worker) = (cluster.client(others[0]), cluster.client(others[1]));
+    lagging.send([RESERVE]);
+    wait_for_blocked_reserve(&cluster, leader).await;
+    // Cut the links from both other nodes, so that nothing arrives even if the leader changes.
+    cluster.cut(leader, others[0]);
+    cluster.cut(others[1], others[0]);
+    assert_eq!(
+        worker.call(put_with("x", 0, 1)).await,
+        "inserted 1",
+        "the same entry assigns the job to the blocked reserve"
+    );
+    assert_eq!(worker.call(RESERVE).await, "reserved 1 x", "after its TTR");
+    assert_eq!(worker.call(delete(1)).await, "Deleted");
+    assert_eq!(
+        lagging.unread_replies(),
+        [""; 0],
+        "nothing has reached the lagging node"
+    );
+    cluster.heal();
+    assert_eq!(
+        lagging.receive().await,
+        "reserved 1 x",
+        "the job was reserved before it was deleted"
+    );
+    lagging.send([delete(1), POLL]);
+    assert_eq!(lagging.receive_many(2).await, ["NotFound", "TimedOut"]);
+    cluster.wait_for_convergence().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leadership_transfer_under_load_loses_and_duplicates_nothing() {
+    let mut cluster = Cluster::new(3).await;
+    let clients: Vec<_> = (1..=3).map(|id| cluster.client(id)).collect();
+    let producers: Vec<_> = clients
+        .into_iter()
+        .map(|client| tokio::spawn(async move { put_rounds(&client, 100).await.len() as u64 }))
+        .collect();
+    let mut leaders = vec![cluster.leader().await];
+    for _ in 0..3 {
+        let leader = leaders[leaders.len() - 1];
+        let consensus = &cluster.node(leader).consensus;
+        let before = *consensus.role().borrow();
+        // The transfer is refused if the leader has changed in the meantime.
+        if consensus
+            .transfer_leader(NodeId(leader % 3 + 1))
+            .await
+            .is_ok()
+        {
+            eventually("end of its leadership", || {
+                let role = *consensus.role().borrow();
+                let has_ended =
+                    role.leader_term().is_none() || role.leader_term() > before.leader_term();
+                has_ended
+                    .then_some(())
+                    .ok_or_else(|| format!("{:?}", cluster.roles()))
+            })
+            .await;
+        }
+        leaders.push(cluster.leader().await);
+    }
+    assert!(
+        leaders.iter().any(|node| *node != leaders[0]),
+        "always led by {leaders:?}"
+    );
+    let mut put_count = 0;
+    for task in producers {
+        put_count += task.await.expect("no panic");
+    }
+    cluster.wait_for_convergence().await;
+    assert_eq!(
+        cluster.with_machine(1, |machine| machine.server().total_jobs),
+        put_count
+    );
+    cluster.shutdown().await;
+}
+
+/// Without a majority, no request gets a wrong reply (P6), and after a short outage all of them complete.
+#[tokio::test(start_paused = true)]
+async fn all_requests_complete_after_three_seconds_without_a_majority() {
+    let mut cluster = Cluster::new(3).await;
+    let clients: Vec<_> = (1..=3).map(|id| cluster.client(id)).collect();
+    for client in &clients {
+        client.call(put("before")).await;
+    }
+    let (reader, poller) = (cluster.client(1), cluster.client(2));
+    poller.call(Request::Watch(tube("empty"))).await;
+    poller.call(Request::Ignore(tube("default"))).await;
+    cluster.isolate_all();
+    reader.send([Request::Peek(JobId(99))]);
+    poller.send([POLL]);
+    for client in &clients {
+        client.send([put("during"), RESERVE]);
+    }
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for client in clients.iter().chain([&reader, &poller]) {
+        assert_eq!(
+            client.unread_replies(),
+            [""; 0],
+            "no reply is sent without a majority"
+        );
+    }
+    cluster.heal();
+    assert_eq!(reader.receive().await, "NotFound");
+    assert_eq!(poller.receive().await, "TimedOut");
+    for client in &clients {
+        let replies = client.receive_many(2).await;
+        assert!(replies[0].starts_with("inserted"), "{replies:?}");
+        assert!(replies[1].starts_with("reserved"), "{replies:?}");
+    }
+    cluster.wait_for_convergence().await;
+    assert_eq!(
+        cluster.with_machine(1, |machine| machine.server().total_jobs),
+        6
+    );
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_majority_commands_fail_and_the_node_fences_itself() {
+    let settings = NodeSettings {
+        commit_timeout: Duration::from_secs(1),
+        node_lease: Duration::from_secs(6),
+        ..NodeSettings::default()
+    };
+    let mut cluster = Cluster::with_settings(3, settings).await;
+    let follower = cluster.follower().await;
+    let client = cluster.client(follower);
+    assert_eq!(client.call(put("before")).await, "inserted 1");
+    cluster.isolate_all();
+    // The node closes its forward stream after two seconds without a ping, so the next put reaches no leader. Tokio's
+    // paused clock fires timers in order, so the stream is closed by the time this wait ends.
+    eventually("silent leader", || {
+        let age = cluster.node(follower).data_plane.leader_contact_age();
+        match age {
+            Some(age) if age < Duration::from_millis(2_100) => Err(format!("heard {age:?} ago")),
+            _ => Ok(()),
+        }
+    })
+    .await;
+    assert_eq!(client.call(put("x")).await, "Draining");
+    assert_eq!(client.receive().await, "closed: Fenced");
+    cluster.wait_until_closed(follower).await;
+    cluster.heal();
+    cluster.wait_until_serving(follower).await;
+    let new_client = cluster.client(follower);
+    assert!(new_client.call(put("after")).await.starts_with("inserted"));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_without_a_majority_serves_no_stale_read() {
+    let settings = NodeSettings {
+        commit_timeout: Duration::from_secs(1),
+        ..short_lease()
+    };
+    let mut cluster = Cluster::with_settings(3, settings).await;
+    let leader = cluster.leader().await;
+    let isolated_client = cluster.client(leader);
+    assert_eq!(isolated_client.call(put("before")).await, "inserted 1");
+    cluster.isolate(leader);
+    let new_leader = cluster.leader_other_than(leader).await;
+    let client = cluster.client(new_leader);
+    assert_eq!(client.call(delete(1)).await, "Deleted");
+    let reply = isolated_client.call(Request::Peek(JobId(1))).await;
+    assert!(
+        reply == "InternalError" || reply == "closed: Fenced",
+        "a stale read: {reply}"
+    );
+    cluster.wait_until_closed(leader).await;
+    cluster.heal();
+    cluster.wait_until_serving(leader).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_nodes_reservations_are_released_and_its_reserves_get_no_jobs() {
+    let mut cluster = Cluster::with_settings(3, short_lease()).await;
+    let leader = cluster.leader().await;
+    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let (dead_node, live_node) = (others[0], others[1]);
+    let (holder, waiter, client) = (
+        cluster.client(dead_node),
+        cluster.client(dead_node),
+        cluster.client(live_node),
+    );
+    assert_eq!(holder.call(put("held")).await, "inserted 1");
+    assert_eq!(holder.call(RESERVE).await, "reserved 1 held");
+    waiter.send([RESERVE]);
+    wait_for_blocked_reserve(&cluster, live_node).await;
+    // Isolating the node models a failure in which it closes none of its streams.
+    cluster.isolate(dead_node);
+    eventually("suspension", || {
+        let view =
+            cluster.with_machine(live_node, |machine| machine.incarnation(NodeId(dead_node)));
+        match view {
+            Some(view) if view.suspended => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    assert_eq!(client.call(put("new")).await, "inserted 2");
+    assert_eq!(
+        client.call(RESERVE).await,
+        "reserved 2 new",
+        "the suspended reserve was skipped"
+    );
+    assert_eq!(
+        client.call(RESERVE).await,
+        "reserved 1 held",
+        "the job returns when the node lease ends"
+    );
+    assert_eq!(holder.receive().await, "closed: Fenced");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_opens_a_new_incarnation_and_ends_the_old_one() {
+    let mut cluster = Cluster::new(3).await;
+    let follower = cluster.follower().await;
+    let old_client = cluster.client(follower);
+    assert_eq!(old_client.call(put("held")).await, "inserted 1");
+    assert_eq!(old_client.call(RESERVE).await, "reserved 1 held");
+    let dead = cluster.kill(follower).await;
+    cluster.restart(follower, dead).await;
+    cluster.wait_until_serving(follower).await;
+    let new_client = cluster.client(follower);
+    assert_eq!(new_client.call(RESERVE).await, "reserved 1 held");
+    cluster.wait_for_convergence().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn installing_a_snapshot_closes_the_sessions_of_the_node() {
+    let mut cluster = Cluster::new(3).await;
+    let leader = cluster.leader().await;
+    let lagging = (1..=3).find(|id| *id != leader).expect("a follower");
+    let (old_client, producer) = (cluster.client(lagging), cluster.client(leader));
+    assert_eq!(old_client.call(put("x")).await, "inserted 1");
+    cluster.isolate(lagging);
+    // Write so many entries that they cannot all be in flight to the isolated node already.
+    for _ in 0..300 {
+        assert!(producer.call(put("y")).await.starts_with("inserted"));
+    }
+    let target_index = *cluster.node(leader).consensus.applied().borrow();
+    // Purge the log on the other nodes, so that the isolated one needs a snapshot.
+    for id in (1..=3).filter(|id| *id != lagging) {
+        let consensus = &cluster.node(id).consensus;
+        eventually("applied puts", || match *consensus.applied().borrow() {
+            index if index >= target_index => Ok(()),
+            index => Err(format!("{index} of {target_index}")),
+        })
+        .await;
+        consensus.trigger_snapshot().await;
+        eventually("snapshot", || {
+            let metrics = consensus.metrics();
+            match metrics.snapshot {
+                Some(position) if position.index >= target_index => Ok(()),
+                _ => Err(format!("{metrics:?}")),
+            }
+        })
+        .await;
+        consensus.purge(target_index).await;
+        eventually("purged log", || match consensus.metrics().purged {
+            Some(index) if index >= target_index => Ok(()),
+            other => Err(format!("{other:?} of {target_index}")),
+        })
+        .await;
+    }
+    cluster.heal();
+    assert_eq!(
+        old_client.receive().await,
+        "closed: Fenced",
+        "the snapshot hides the replies to this session"
+    );
+    cluster.wait_until_serving(lagging).await;
+    let new_client = cluster.client(lagging);
+    assert_eq!(new_client.call(RESERVE).await, "reserved 1 x");
+    cluster.wait_for_convergence().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_time_does_not_decrease_when_all_nodes_restart() {
+    let mut cluster = Cluster::new(3).await;
+    let producer = cluster.client(1);
+    assert_eq!(producer.call(put("x")).await, "inserted 1");
+    let before = cluster.with_machine(1, |machine| machine.now());
+    let mut dead = Vec::new();
+    for id in 1..=3 {
+        dead.push(cluster.kill(id).await);
+    }
+    for (id, dead) in (1..=3).zip(dead) {
+        cluster.restart(id, dead).await;
+    }
+    for id in 1..=3 {
+        cluster.wait_until_serving(id).await;
+    }
+    let worker = cluster.client(2);
+    assert_eq!(worker.call(RESERVE).await, "reserved 1 x");
+    let after = cluster.with_machine(2, |machine| machine.now());
+    assert!(after >= before, "{before:?} {after:?}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_node_closes_its_sessions_gracefully() {
+    let mut cluster = Cluster::new(3).await;
+    let follower = cluster.follower().await;
+    let (holder, waiter) = (cluster.client(follower), cluster.client(follower));
+    assert_eq!(holder.call(put("held")).await, "inserted 1");
+    assert_eq!(holder.call(RESERVE).await, "reserved 1 held");
+    waiter.send([RESERVE]);
+    wait_for_blocked_reserve(&cluster, follower).await;
+    cluster
+        .node(follower)
+        .data_plane
+        .close_sessions(Duration::from_secs(5))
+        .await;
+    assert_eq!(holder.receive().await, "closed: Drained");
+    assert_eq!(waiter.receive().await, "closed: Drained");
+    cluster.wait_until_closed(follower).await;
+    let leader = cluster.leader().await;
+    let other_worker = cluster.client(leader);
+    assert_eq!(
+        other_worker.call(RESERVE).await,
+        "reserved 1 held",
+        "the job returns after the shutdown"
+    );
+    cluster.shutdown().await;
+}

@@ -1,0 +1,156 @@
+//! Tests of low disk space, readiness and the status.
+
+use trellis_harness::nodes::{Cluster, SHORT_LEASE};
+
+#[test]
+fn the_cluster_continues_without_a_node_that_is_low_on_disk() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let low = cluster.wait_leader(&all);
+    let others: Vec<&str> = all.into_iter().filter(|name| *name != low).collect();
+    cluster.dir(&low).disk.set_free(1 << 20);
+    cluster.wait("it is left out, and leads no more", |cluster| {
+        let status = cluster.status(&low);
+        let leader = cluster.status(others[0]).leader?;
+        (status.left_out && !status.ready && leader != low).then_some(())
+    });
+    cluster.put(others[0], "the others are a majority");
+    cluster.wait("the others say who is short", |cluster| {
+        let status = cluster.status(others[0]);
+        (!status.puts_refused && status.short_of_disk == [low.as_str()]).then_some(())
+    });
+
+    cluster.dir(&low).disk.set_free(1 << 39);
+    cluster.wait_ready(&all);
+    cluster.wait_equal(&all);
+}
+
+#[test]
+fn puts_are_refused_while_no_majority_has_space() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let job = cluster.put("n1", "before");
+    for name in ["n2", "n3"] {
+        cluster.dir(name).disk.set_free(1 << 20);
+    }
+    cluster.wait(
+        "puts are refused everywhere, and it is said why",
+        |cluster| {
+            let refusal = |name| cluster.status(name).puts_refused_for;
+            let names_both = |name| refusal(name).is_some_and(|refusal| refusal.contains("n2, n3"));
+            all.into_iter().all(names_both).then_some(())
+        },
+    );
+    cluster.wait_ready(&all);
+    cluster.delete("n2", job);
+    cluster.wait("n2 compacts", |cluster| {
+        (cluster.dir("n2").disk.compactions() > 0).then_some(())
+    });
+    cluster.dir("n3").disk.set_free(1 << 39);
+    cluster.wait("puts are taken again everywhere, without n2", |cluster| {
+        let accepts_puts = |name| !cluster.status(name).puts_refused;
+        (all.into_iter().all(accepts_puts) && cluster.status("n2").left_out).then_some(())
+    });
+    cluster.put("n3", "after");
+}
+
+/// Otherwise a load balancer would keep sending clients to a node that can only return errors.
+#[test]
+fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.lease = SHORT_LEASE;
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    let members_with_lag = |name: &str| {
+        let members = cluster.status(name).members.into_iter();
+        members
+            .filter(|member| member.lag.is_some())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(
+        members_with_lag(&leader).len(),
+        3,
+        "the leader reports the lag of every member"
+    );
+    assert!(
+        members_with_lag(others[0]).is_empty(),
+        "a follower reports no lag"
+    );
+    let status = cluster.status(others[0]);
+    assert!(status.ready && status.not_ready.is_empty(), "{status:?}");
+
+    for name in &others {
+        cluster.kill(name);
+    }
+    cluster.wait("it is not ready, and says why", |cluster| {
+        let status = cluster.status(&leader);
+        let reason = status.not_ready.join("; ");
+        (!status.ready && !status.leads && reason.contains("waiting for the cluster")).then_some(())
+    });
+    cluster.wait("who is silent is not said to be sound", |cluster| {
+        let members = cluster.status(&leader).members;
+        let silent = members.iter().filter(|member| member.quarantined.is_none());
+        (silent.count() == 2).then_some(())
+    });
+}
+
+/// Checks how the status and a refused change describe members that are unreachable.
+#[test]
+fn status_and_errors_say_why_a_member_is_unreachable() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    let (via, victim) = (others[0], others[1]);
+    let why_absent = |cluster: &Cluster, via: &str, member_name: &str| {
+        let members = cluster.status(via).members.into_iter();
+        members
+            .filter(|member| member.name == member_name)
+            .find_map(|member| member.why_absent)
+    };
+    cluster.kill(victim);
+    for via in [via, &leader] {
+        cluster.wait("the reason is known", |cluster| {
+            why_absent(cluster, via, victim)?
+                .contains("no process is listening")
+                .then_some(())
+        });
+    }
+
+    // Another program, such as an HTTP server, now listens on the member's peer port.
+    let listener = std::net::TcpListener::bind(cluster.address(victim)).expect("the port is free");
+    std::thread::spawn(move || {
+        use std::io::{Read as _, Write as _};
+        for mut client in listener.incoming().flatten() {
+            let _ = client.read(&mut [0; 1024]);
+            let _ = client.write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n");
+        }
+    });
+    cluster.wait("that is told apart", |cluster| {
+        why_absent(cluster, via, victim)?
+            .contains("not a Trellis peer port")
+            .then_some(())
+    });
+    let members = cluster.node(via).cluster().clone();
+    let invited = cluster.block_on(via, members.add_member(&cluster.address(victim)));
+    let refused = invited.expect_err("there is no node to invite").reason;
+    assert!(refused.contains("expected its peer address"), "{refused}");
+
+    cluster.kill(&leader);
+    cluster.wait("advice names who is missing", |cluster| {
+        let moved = cluster.block_on(via, members.transfer_leader(None));
+        let refused = moved.expect_err("there is no leader").reason;
+        let names =
+            refused.contains(&format!("{leader} at")) && refused.contains(&format!("{victim} at"));
+        (names && refused.contains("no majority")).then_some(())
+    });
+}

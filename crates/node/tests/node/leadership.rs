@@ -1,0 +1,139 @@
+//! Tests of leadership transfers, fast elections and forward streams.
+
+use tokio_stream::StreamExt as _;
+use trellis_harness::nodes::Cluster;
+use trellis_rpc::{
+    ChannelKind, ClusterId, Identity, Peers, SharedIdentity,
+    pb::{self, forward_downstream::FromLeader, forward_end::Reason, forward_upstream::ToLeader},
+};
+use trellis_types::NodeId;
+
+#[test]
+fn leadership_is_transferred_on_request_and_by_drain() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let first = cluster.wait_leader(&all);
+    let to = all.into_iter().find(|name| *name != first).unwrap_or("n1");
+    let via = all
+        .into_iter()
+        .find(|name| *name != first && *name != to)
+        .unwrap_or("n1");
+    let members = cluster.node(via).cluster().clone();
+    let moved = cluster.block_on(via, members.transfer_leader(Some(to)));
+    assert!(moved.is_ok(), "{moved:?}");
+    assert_eq!(cluster.wait_leader(&all), to);
+
+    cluster.put(to, "letter");
+    let members = cluster.node(to).cluster().clone();
+    cluster.block_on(to, members.drain());
+    let health = members.health();
+    assert!(
+        health.draining && !health.ready && health.live,
+        "{health:?}"
+    );
+    let rest: Vec<&str> = all.into_iter().filter(|name| *name != to).collect();
+    cluster.wait_leader(&rest);
+    cluster.put(rest[0], "another");
+}
+
+/// Without the fast election (design 14), a follower would campaign only after the leader lease of 900 ms and an
+/// election timeout of at least 500 ms.
+#[test]
+fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let mut gaps = Vec::new();
+    for _ in 0..5 {
+        let leader = cluster.wait_leader(&all);
+        let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+        cluster.put(others[0], "before");
+        cluster.kill(&leader);
+        let start = std::time::Instant::now();
+        cluster.put(others[0], "after");
+        gaps.push(start.elapsed().as_millis());
+        cluster.start(&leader);
+        cluster.wait_ready(&all);
+    }
+    gaps.sort_unstable();
+    println!("gaps in ms: {gaps:?}");
+    assert!(gaps[0] < 900, "the quickest of {gaps:?}");
+    cluster.wait_equal(&all);
+    assert_eq!(cluster.status("n1").jobs, 10);
+}
+
+/// See design 10.7.
+#[test]
+fn a_leader_with_a_stalled_log_transfers_leadership() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let slow = cluster.wait_leader(&all);
+    let others: Vec<&str> = all.into_iter().filter(|name| *name != slow).collect();
+    cluster.dir(&slow).log.hold_syncs(true);
+    cluster.put(others[0], "the others are a majority");
+    let next = cluster.wait("another leader", |cluster| {
+        let leader = cluster.status(others[0]).leader?;
+        (leader != slow).then_some(leader)
+    });
+    cluster.dir(&slow).log.hold_syncs(false);
+    cluster.put(&next, "letter");
+    cluster.wait_equal(&all);
+}
+
+/// Batches that one node sent for another's incarnation could create or fill a gap in its batch numbers.
+#[test]
+fn a_node_can_open_a_forward_stream_only_for_its_own_incarnation() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    let id = |name: &str| {
+        let id = u64::from_str_radix(&cluster.status(name).node, 16);
+        NodeId(id.unwrap_or_else(|error| panic!("{error}")))
+    };
+    let status = cluster.status(&leader);
+    let cluster_id = status.cluster.as_deref().and_then(ClusterId::parse);
+    let client = Peers::new(SharedIdentity::new(Identity {
+        cluster: cluster_id.unwrap_or_else(|| panic!("{status:?}")),
+        node: id(others[0]),
+    }));
+    let open = |node: NodeId| pb::ForwardUpstream {
+        to_leader: Some(ToLeader::Open(pb::ForwardOpen {
+            incarnation: Some(pb::IncarnationId {
+                node: node.0,
+                epoch: 1_000,
+            }),
+            term: status.term,
+        })),
+    };
+    let first_response = |node: NodeId| {
+        cluster.block_on(&leader, async {
+            let upstream = tokio_stream::once(open(node)).chain(tokio_stream::pending());
+            let mut peer = client
+                .peer_client(id(&leader), &cluster.address(&leader), ChannelKind::Forward)
+                .unwrap_or_else(|status| panic!("{status}"));
+            let downstream = peer.forward(upstream).await;
+            let mut downstream = downstream
+                .unwrap_or_else(|status| panic!("{status}"))
+                .into_inner();
+            let response = downstream.message().await;
+            response.unwrap_or_else(|status| panic!("{status}"))
+        })
+    };
+    let refused = first_response(id(others[1])).and_then(|response| response.from_leader);
+    let is_reset =
+        matches!(&refused, Some(FromLeader::End(end)) if end.reason == i32::from(Reason::Reset));
+    assert!(is_reset, "{refused:?}");
+    let accepted = first_response(id(others[0])).and_then(|response| response.from_leader);
+    assert!(
+        matches!(accepted, Some(FromLeader::Ping(_))),
+        "{accepted:?}"
+    );
+}

@@ -1,0 +1,11 @@
+//! Tests of nodes in the in-process clusters of `trellis_harness`.
+
+mod bootstrap;
+mod failover;
+mod health;
+mod leadership;
+mod membership;
+mod queues;
+mod serving;
+mod startup;
+mod upgrade;

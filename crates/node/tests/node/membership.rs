@@ -1,0 +1,217 @@
+//! Tests of nodes that join, replace a member or are removed. See design 12.4.
+
+use trellis_cluster::{FatalError, Identity as _, IdentityChange};
+use trellis_harness::nodes::{Cluster, SHORT_LEASE};
+
+#[test]
+fn a_wiped_node_gets_a_new_id_and_replaces_the_dead_voter() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.lease = SHORT_LEASE;
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    cluster.put("n1", "letter");
+    let leader = cluster.wait_leader(&all);
+    let victim = all.into_iter().find(|name| *name != leader).unwrap_or("n1");
+    let dead = cluster.status(victim).node;
+
+    cluster.kill(victim);
+    cluster.wipe(victim);
+    cluster.start(victim);
+    cluster.wait_ready(&all);
+    let replacement = cluster.status(victim);
+    assert_ne!(replacement.node, dead);
+    let members = cluster.wait_voters(&leader, 3);
+    assert!(members.iter().all(|member| member.node != dead));
+    cluster.wait_equal(&all);
+    assert_eq!(cluster.status(victim).jobs, 1);
+}
+
+#[test]
+fn a_cluster_of_one_grows_to_three() {
+    let mut cluster = Cluster::new(&["n1"]);
+    cluster.start("n1");
+    cluster.wait_ready(&["n1"]);
+    cluster.put("n1", "letter");
+    cluster.add_joining_host("n2", &["n1"]);
+    cluster.start("n2");
+    cluster.wait_ready(&["n1", "n2"]);
+    // n3 joins through a follower.
+    cluster.add_joining_host("n3", &["n2"]);
+    cluster.start("n3");
+    cluster.wait_ready(&["n1", "n2", "n3"]);
+    cluster.wait_equal(&["n1", "n2", "n3"]);
+    assert_eq!(cluster.status("n3").jobs, 1);
+    assert_eq!(cluster.put("n3", "another"), 2);
+}
+
+#[test]
+fn member_add_invites_a_node_that_waits() {
+    let mut cluster = Cluster::new(&["n1"]);
+    cluster.start("n1");
+    cluster.wait_ready(&["n1"]);
+    // n2 waits for an initial member that never starts.
+    cluster.add_waiting_host("n2", "absent");
+    let address = cluster.address("n2");
+    let members = cluster.node("n1").cluster().clone();
+    let absent = cluster.block_on("n1", members.add_member(&address));
+    assert!(
+        absent.is_err_and(|refused| refused.retryable),
+        "n2 is not running yet"
+    );
+    cluster.start("n2");
+    cluster.wait("n2 waits", |cluster| {
+        let reason = cluster.status("n2").waits_for?;
+        reason.contains("waiting for absent to form").then_some(())
+    });
+    assert_eq!(cluster.status("n1").members.len(), 1);
+    let invited = cluster.block_on("n1", members.add_member(&address));
+    assert!(invited.is_ok(), "{invited:?}");
+    cluster.wait_ready(&["n1", "n2"]);
+    cluster.wait("n2 votes", |cluster| {
+        let members = cluster.status("n1").members;
+        let n2 = members.iter().find(|member| member.name == "n2")?;
+        n2.voter.then_some(())
+    });
+}
+
+#[test]
+fn a_removed_node_stops() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let followers: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    let (via, victim) = (followers[0], followers[1]);
+
+    // Send the request to a follower, which forwards it to the leader.
+    let members = cluster.node(via).cluster().clone();
+    let refused = cluster.block_on(via, members.remove_member(victim, false));
+    assert!(refused.is_err_and(|refused| refused.reason.contains("--force")));
+    let removed = cluster.block_on(via, members.remove_member(victim, true));
+    assert!(removed.is_ok(), "{removed:?}");
+
+    let handle = cluster.node(victim).cluster().clone();
+    let error = cluster.block_on(victim, handle.stopped());
+    assert!(
+        error.to_string().contains("removed from the cluster"),
+        "{error}"
+    );
+    cluster.kill(victim);
+    cluster.start(victim);
+    let restarted = cluster.node(victim).cluster().clone();
+    let error = cluster.block_on(victim, restarted.stopped());
+    assert!(matches!(error, FatalError::Hello(_)), "{error}");
+    let health = cluster.node(victim).cluster().health();
+    assert!(
+        health.live && !health.ready,
+        "a removed node stays live until it is stopped"
+    );
+}
+
+#[test]
+fn nodes_that_join_at_the_same_time_all_become_voters() {
+    let mut cluster = Cluster::new(&["n1", "n2", "n3"]);
+    cluster.start_all();
+    cluster.wait_ready(&["n1", "n2", "n3"]);
+    cluster.add_joining_host("n4", &["n1", "n2"]);
+    cluster.add_joining_host("n5", &["n3"]);
+    cluster.start("n4");
+    cluster.start("n5");
+    let all = ["n1", "n2", "n3", "n4", "n5"];
+    cluster.wait_ready(&all);
+    cluster.wait_voters("n1", 5);
+    cluster.put("n5", "letter");
+    cluster.wait_equal(&all);
+}
+
+/// The next leader completes an interrupted replacement.
+#[test]
+fn a_replacement_completes_after_the_leader_dies() {
+    let all = ["n1", "n2", "n3", "n4", "n5"];
+    let mut cluster = Cluster::new(&all);
+    cluster.lease = SHORT_LEASE;
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    cluster.put("n1", "letter");
+    for round in 0..3 {
+        let leader = cluster.wait_leader(&all);
+        let victim = all.into_iter().find(|name| *name != leader).unwrap_or("n1");
+        let dead = cluster.status(victim).node;
+        cluster.kill(victim);
+        cluster.wipe(victim);
+        cluster.start(victim);
+        // In the first round, kill the leader as soon as the learner exists. In later rounds, wait until the leader
+        // reports what the learner is waiting for, or has replaced the voter.
+        cluster.wait("the newcomer", |cluster| {
+            let status = cluster.status(&leader);
+            let learner = status.members.iter().any(|member| !member.voter);
+            let gone = status.members.iter().all(|member| member.node != dead);
+            (learner && (round == 0 || !status.changes.is_empty()) || gone).then_some(())
+        });
+        cluster.kill(&leader);
+        let rest: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+        cluster.wait_leader(&rest);
+        cluster.start(&leader);
+        cluster.wait_ready(&all);
+        let members = cluster.wait_voters(&leader, 5);
+        assert!(members.iter().all(|member| member.node != dead));
+        cluster.put(victim, "letter");
+    }
+    cluster.wait_equal(&all);
+}
+
+#[test]
+fn a_leader_is_removed_by_its_successor() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let members = cluster.node(&leader).cluster().clone();
+    let removed = cluster.block_on(&leader, members.remove_member(&leader, true));
+    assert!(removed.is_ok(), "{removed:?}");
+    let error = cluster.block_on(&leader, members.stopped());
+    assert!(error.to_string().contains("removed"), "{error}");
+    let rest: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    cluster.wait_leader(&rest);
+    cluster.put(rest[0], "letter");
+    cluster.wait_equal(&rest);
+}
+
+#[test]
+fn a_bound_node_that_found_no_cluster_at_first_still_joins() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.lease = SHORT_LEASE;
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    cluster.put("n1", "letter");
+
+    // Bind the empty disk, as a join request that was refused would have. No peer is running, so to n3 this looks like
+    // an unfinished bootstrap.
+    let cluster_id = cluster
+        .dir("n1")
+        .identity
+        .get()
+        .cluster
+        .expect("n1 is bound");
+    cluster.kill_all();
+    cluster.wipe("n3");
+    let bound = cluster
+        .dir("n3")
+        .identity
+        .update(IdentityChange::Bind(cluster_id));
+    bound.expect("n3 is not bound yet");
+    cluster.start("n3");
+    cluster.wait("n3 to wait for a cluster that is being formed", |cluster| {
+        (cluster.status("n3").stage == "hello").then_some(())
+    });
+
+    cluster.start("n1");
+    cluster.start("n2");
+    cluster.wait_ready(&all);
+    cluster.wait_equal(&all);
+    assert_eq!(cluster.status("n3").jobs, 1);
+}

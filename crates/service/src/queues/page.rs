@@ -1,0 +1,328 @@
+//! Lists tubes and their job counts for `GET /v1/queues`.
+
+use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
+use trellis_api::queues::{QueueSummary, QueueTotals};
+use trellis_node::{ClusterHandle, Node};
+use trellis_queue::{Machine, TubeView};
+use trellis_types::{Timestamp, TubeName};
+
+/// The number of tubes read in one scan. A scan locks the state machine, which blocks `apply`.
+const TUBES_PER_SCAN: usize = 5_000;
+
+/// The order in which tubes are listed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum QueueOrder {
+    /// By name. Only this order supports pagination, because only names do not change between requests.
+    #[default]
+    Name,
+    /// Most ready jobs first.
+    Backlog,
+    /// The tube with the oldest ready job first.
+    Oldest,
+    /// Most failures within the last hour first.
+    Failures,
+}
+
+impl QueueOrder {
+    fn sort(self, queues: &mut [QueueSummary]) {
+        match self {
+            Self::Name => queues.sort_by(|a, b| a.name.cmp(&b.name)),
+            Self::Backlog => queues.sort_by_key(|queue| Reverse(queue.ready)),
+            Self::Oldest => queues.sort_by_key(|queue| Reverse(queue.oldest_age_s)),
+            Self::Failures => queues.sort_by_key(|queue| Reverse(queue.failures_last_hour)),
+        }
+    }
+}
+
+fn add_totals(totals: &mut QueueTotals, other: &QueueTotals) {
+    totals.queues += other.queues;
+    totals.ready += other.ready;
+    totals.delayed += other.delayed;
+    totals.in_flight += other.in_flight;
+    totals.buried += other.buried;
+    totals.waiting += other.waiting;
+    totals.sent += other.sent;
+    totals.ready_dead_letters += other.ready_dead_letters;
+}
+
+fn totals_of(machine: &Machine, view: &TubeView) -> QueueTotals {
+    QueueTotals {
+        queues: 1,
+        ready: view.ready,
+        delayed: view.delayed,
+        in_flight: view.reserved,
+        buried: view.buried,
+        waiting: view.waiting,
+        sent: view.total_jobs,
+        ready_dead_letters: machine.dead_letter_counts(&view.name).ready,
+    }
+}
+
+/// One page of the list of tubes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct QueuePage {
+    /// The totals of all tubes that the caller may see, not only those on this page.
+    pub totals: QueueTotals,
+    /// The tubes, in the requested order.
+    pub queues: Vec<QueueSummary>,
+    /// The name after which the next page starts. `None` on the last page, and in any order other than by name.
+    pub next: Option<String>,
+}
+
+impl QueuePage {
+    /// Merges in the corresponding page of another group, and keeps the first `limit` tubes of both.
+    pub fn merge(&mut self, other: Self, order: QueueOrder, limit: usize) {
+        add_totals(&mut self.totals, &other.totals);
+        self.queues.extend(other.queues);
+        order.sort(&mut self.queues);
+        let has_more = self.next.is_some() || other.next.is_some() || self.queues.len() > limit;
+        self.queues.truncate(limit);
+        let last = self.queues.last().map(|last| last.name.clone());
+        self.next = last.filter(|_| has_more && order == QueueOrder::Name);
+    }
+}
+
+/// Removes unwanted tubes from one scan's results.
+type RetainFn<'a> = &'a dyn Fn(&mut Vec<QueueSummary>);
+
+/// Selects the tubes to list.
+#[derive(Clone, Copy)]
+pub struct QueueFilter<'a> {
+    /// Only names with this prefix are listed.
+    pub prefix: &'a str,
+    /// Only names that sort after this one are listed.
+    pub after: &'a str,
+    /// Returns whether the caller may see a tube. Hidden tubes are also left out of the totals. `None` allows all
+    /// tubes.
+    pub visible: Option<&'a dyn Fn(&str) -> bool>,
+    /// A further filter, which is called while the state machine is not locked.
+    pub retain: Option<RetainFn<'a>>,
+}
+
+impl QueueFilter<'_> {
+    fn is_visible(&self, tube: &TubeName) -> bool {
+        self.visible.is_none_or(|visible| visible(tube.as_str()))
+    }
+
+    fn matches(&self, tube: &TubeName) -> bool {
+        tube.as_str().starts_with(self.prefix)
+            && tube.as_str() > self.after
+            && self.is_visible(tube)
+    }
+}
+
+/// Lists up to `limit` matching tubes from this node's applied state. With many tubes it blocks for several
+/// milliseconds.
+pub fn list_page(
+    node: &Node,
+    filter: QueueFilter<'_>,
+    order: QueueOrder,
+    limit: usize,
+) -> QueuePage {
+    let cluster = node.cluster();
+    let now = node.data_plane().cluster_time().unwrap_or_default();
+    let mut queues: Vec<QueueSummary> = Vec::new();
+    let mut has_more = false;
+    let mut scanned = ScanTotals::default();
+    for offset in (0..).step_by(TUBES_PER_SCAN) {
+        let Some(mut found) = scan(cluster, offset, filter, order, now, &mut scanned) else {
+            break;
+        };
+        if let Some(retain) = filter.retain {
+            retain(&mut found);
+        }
+        queues.append(&mut found);
+        order.sort(&mut queues);
+        has_more |= queues.len() > limit;
+        queues.truncate(limit);
+    }
+    if order != QueueOrder::Failures {
+        let add_failures = |machine: &Machine| {
+            let page = queues.drain(..);
+            page.map(|queue| with_failures(machine, queue)).collect()
+        };
+        queues = cluster.with_machine(add_failures).unwrap_or_default();
+    }
+    let next = queues.last().map(|last| last.name.clone());
+    let cluster_totals = |machine: &Machine| {
+        let cluster_totals = totals(machine);
+        let queues = cluster_totals.queues.saturating_sub(scanned.foreign_tubes);
+        QueueTotals {
+            queues,
+            ..cluster_totals
+        }
+    };
+    QueuePage {
+        totals: match filter.visible {
+            None => cluster.with_machine(cluster_totals).unwrap_or_default(),
+            Some(_) => scanned.totals,
+        },
+        next: next.filter(|_| has_more && order == QueueOrder::Name),
+        queues,
+    }
+}
+
+/// The counts that accumulate over the scans of one listing.
+#[derive(Default)]
+struct ScanTotals {
+    /// The totals of the visible tubes. They are computed only if the filter has a `visible` predicate.
+    totals: QueueTotals,
+    /// The number of tubes that another group lists.
+    foreign_tubes: u64,
+}
+
+/// Scans up to [`TUBES_PER_SCAN`] tubes from `offset` on, updates `scanned`, and returns those that match. Returns
+/// `None` if `offset` is past the last tube.
+fn scan(
+    cluster: &ClusterHandle,
+    offset: usize,
+    filter: QueueFilter<'_>,
+    order: QueueOrder,
+    now: Timestamp,
+    scanned: &mut ScanTotals,
+) -> Option<Vec<QueueSummary>> {
+    cluster.with_machine(|machine| {
+        let now = now.max(machine.now());
+        let mut tubes = machine.tubes().skip(offset).take(TUBES_PER_SCAN).peekable();
+        tubes.peek()?;
+        let mut summaries = Vec::new();
+        for tube in tubes {
+            if belongs_to_other_group(machine, tube) {
+                scanned.foreign_tubes += 1;
+                continue;
+            }
+            if filter.visible.is_some()
+                && filter.is_visible(tube)
+                && let Some(view) = machine.tube(tube, now)
+            {
+                add_totals(&mut scanned.totals, &totals_of(machine, &view));
+            }
+            let queue = filter.matches(tube).then(|| summarize(machine, tube, now));
+            let queue = queue.flatten().map(|queue| match order {
+                QueueOrder::Failures => with_failures(machine, queue),
+                _ => queue,
+            });
+            summaries.extend(queue);
+        }
+        Some(summaries)
+    })?
+}
+
+/// Whether another group owns the tube and this group has none of its jobs. The tube then exists here only because
+/// clients refer to it.
+fn belongs_to_other_group(machine: &Machine, tube: &TubeName) -> bool {
+    let Some(table) = machine.routing() else {
+        return false;
+    };
+    let has_jobs = || {
+        let view = machine.tube(tube, machine.now());
+        view.is_some_and(|counts| {
+            counts.ready + counts.delayed + counts.reserved + counts.buried > 0
+        })
+    };
+    table.owner(tube) != machine.group() && !has_jobs()
+}
+
+fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<QueueSummary> {
+    let view = machine.tube(tube, now)?;
+    let dead_letters = machine.dead_letter_counts(tube);
+    Some(QueueSummary {
+        name: view.name.as_str().to_owned(),
+        managed: machine.is_queue(tube),
+        ready: view.ready,
+        delayed: view.delayed,
+        in_flight: view.reserved,
+        buried: view.buried,
+        waiting: view.waiting,
+        oldest_age_s: machine.oldest_ready(tube).map(|put| now.seconds_since(put)),
+        pause_left_s: view.pause_left_seconds,
+        failures_last_hour: None,
+        dead: view.buried + dead_letters.elsewhere,
+        ready_dead_letters: dead_letters.ready,
+        status: None,
+    })
+}
+
+/// Fills in the failures of the last hour. That sums up to 60 time buckets, so it is done only for tubes that are
+/// returned, or when sorting by failures.
+fn with_failures(machine: &Machine, mut queue: QueueSummary) -> QueueSummary {
+    let name = TubeName::parse(queue.name.as_bytes()).ok();
+    queue.failures_last_hour =
+        name.and_then(|name| machine.failures_last_hour(&name, machine.now()));
+    queue
+}
+
+fn totals(machine: &Machine) -> QueueTotals {
+    let server = machine.server();
+    QueueTotals {
+        queues: server.tubes,
+        ready: server.ready,
+        delayed: server.delayed,
+        in_flight: server.reserved,
+        buried: server.buried,
+        waiting: server.waiting,
+        sent: server.total_jobs,
+        ready_dead_letters: machine.ready_dead_letters(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the page that one group would return for these pairs of tube name and number of ready jobs.
+    fn page(tubes: &[(&str, u64)], order: QueueOrder, after: &str, limit: usize) -> QueuePage {
+        let queue = |(name, ready): &(&str, u64)| QueueSummary {
+            name: (*name).to_owned(),
+            ready: *ready,
+            ..QueueSummary::default()
+        };
+        let mut queues: Vec<_> = tubes.iter().map(queue).collect();
+        let totals = QueueTotals {
+            queues: queues.len() as u64,
+            ready: queues.iter().map(|queue| queue.ready).sum(),
+            ..QueueTotals::default()
+        };
+        queues.retain(|queue| &*queue.name > after);
+        order.sort(&mut queues);
+        let has_more = queues.len() > limit && order == QueueOrder::Name;
+        queues.truncate(limit);
+        let last = queues.last().map(|last| last.name.clone());
+        QueuePage {
+            totals,
+            next: last.filter(|_| has_more),
+            queues,
+        }
+    }
+
+    #[test]
+    fn pages_of_two_groups_are_pages_of_one_list() {
+        let (one, two) = (
+            [("a", 1), ("c", 9), ("d", 2), ("g", 0)],
+            [("b", 5), ("e", 7)],
+        );
+        let merged = |order, after: &str, limit| {
+            let mut merged = page(&one, order, after, limit);
+            merged.merge(page(&two, order, after, limit), order, limit);
+            assert_eq!((merged.totals.queues, merged.totals.ready), (6, 24));
+            let names: String = merged.queues.iter().map(|queue| &*queue.name).collect();
+            (names, merged.next.unwrap_or_default())
+        };
+        for limit in 1..8 {
+            let (mut all, mut after) = (String::new(), String::new());
+            loop {
+                let (names, next) = merged(QueueOrder::Name, &after, limit);
+                all += &names;
+                match next.is_empty() {
+                    true => break,
+                    false => after = next,
+                }
+            }
+            assert_eq!(all, "abcdeg", "{limit} on a page");
+        }
+        let longest = merged(QueueOrder::Backlog, "", 3);
+        assert_eq!(longest, ("ceb".to_owned(), String::new()));
+    }
+}
