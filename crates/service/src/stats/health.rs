@@ -45,7 +45,7 @@ impl QueueHealth {
             visible: None,
             retain: Some(&consume),
         };
-        let totals = list_page(&node, filter, QueueOrder::Name, 0).totals;
+        let totals = list_page(node, filter, QueueOrder::Name, 0).totals;
         let documents = node.data_plane().with_machine(|machine| {
             let documents = machine.documents(DocumentKind::Schedule);
             documents

@@ -64,9 +64,9 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
         return Ok(List::Names(names));
     }
     lookup::check_level(cx.local).await?;
-    let (cluster, raw) = (cx.local.node()?.cluster(), cx.to_forwarded());
+    let (groups, raw) = (cx.local.node()?.groups(), cx.to_forwarded());
     for (group, found) in
-        query_other_groups::<Vec<String>>(cluster, cx.caller, &raw, GROUP_TIMEOUT).await
+        query_other_groups::<Vec<String>>(groups, cx.caller, &raw, GROUP_TIMEOUT).await
     {
         // Fail if a group is missing, because a partial list would make tools believe that queues were deleted.
         let unavailable = || {
