@@ -342,7 +342,7 @@ mod tests {
             (4, leader_gone_at(10)),
             (9, leader_gone_at(99)),
         ];
-        let reason = "a learner's log is no matter";
+        let reason = "a learner's log does not count";
         assert_eq!(
             decide(5, leader_gone_at(10), &with_learner),
             ElectionDecision::Campaign,

@@ -6,7 +6,7 @@ use trellis_checker::{
     history::{Header, Requirements, TimeBounds, VERSION},
     workload::Profile,
 };
-use trellis_cluster::Identity as _;
+use trellis_cluster::{Identity as _, IdentityChange};
 
 use super::{
     super::{active_fault::Undo, clients::client_context, fault::Fault, net::Net, world::World},
@@ -119,7 +119,7 @@ fn empty_nodes_join_a_restored_cluster_whose_first_node_was_unreachable() {
         world.hosts[index]
             .dir
             .identity
-            .bind(cluster)
+            .update(IdentityChange::Bind(cluster))
             .expect("an empty disk");
         world.start(index);
     }
