@@ -48,7 +48,7 @@ fn contains_whole(code: &str, pattern: &str) -> bool {
 mod tests {
     use super::*;
 
-    const VIOLATIONS: &str = "queue::Command::Send(send);\nuse queue::{Told};\nmembers.routing();";
+    const VIOLATIONS: &str = "queue::Command::Send(send);\nuse queue::{ManagedReply};\nmembers.routing();";
 
     fn lines(path: &str, text: &str) -> Vec<usize> {
         let findings = check(&Tree::from_files(&[(path, text)]));
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn comments_and_longer_names_are_accepted() {
-        let text = "// Told\nAdfCommand::Pull;\nToldSo;\nuse axum::routing::get;";
+        let text = "// ManagedReply\nAdfCommand::Pull;\nManagedReplyKind;\nuse axum::routing::get;";
         assert!(lines("crates/http/src/adf/mod.rs", text).is_empty());
     }
 }
