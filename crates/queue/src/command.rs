@@ -244,8 +244,8 @@ pub enum LeaderCommand {
     Set(Setting),
     /// Permanently removes a node: ends its incarnation, and prevents its ID from opening another.
     RetireNode(NodeId),
-    /// Gives this cluster a group number, which becomes part of its job IDs. Ignored if the cluster has ever had a job.
-    /// Requires feature level 2.
+    /// Gives this cluster a group number, which becomes part of its job IDs. Ignored if the cluster has ever had a job,
+    /// has skipped IDs, or already has a nonzero group number. Requires feature level 2.
     JoinGroups(GroupId),
     /// Replaces the routing table. Ignored unless the new version is higher. Requires feature level 2.
     SetRouting(Box<RoutingTable>),

@@ -61,7 +61,7 @@ pub struct Timing {
 pub enum TimingKind {
     /// From the time a message is due until its first delivery.
     Wait,
-    /// From a delivery until it is acknowledged, fails or times out.
+    /// From a delivery until the worker acknowledges, fails, rejects or buries the message, or it times out.
     Run,
 }
 

@@ -47,7 +47,8 @@ pub struct MetaRow {
     pub next_job: u64,
     /// The ID of the next tube.
     pub next_tube: u64,
-    /// The next sequence number. One counter orders reservations, blocked reserves and buried jobs.
+    /// The next sequence number. One counter orders reservations, blocked reserves and buried jobs. It also supplies
+    /// the versions of queues and documents, and the IDs of message groups and history segments.
     pub next_sequence: u64,
     /// The number of jobs created since the cluster was bootstrapped.
     pub total_jobs: u64,
@@ -150,7 +151,7 @@ pub struct TubeRow {
     pub pause_until: Timestamp,
     /// The number of jobs put into the tube since it was created.
     pub total_jobs: u64,
-    /// The number of jobs deleted from the tube since it was created.
+    /// The number of jobs that `delete` has removed from the tube since it was created.
     pub deletes: u64,
     /// The number of `pause-tube` commands since the tube was created.
     pub pauses: u64,
@@ -162,7 +163,7 @@ pub struct JobRow {
     pub id: JobId,
     /// Orders jobs of equal priority. It normally equals the job's ID (design 3.5).
     pub order: u64,
-    /// It changes only if the job is moved into or out of a managed queue.
+    /// It changes only if a bulk command or dead-lettering moves the job.
     pub tube: TubeId,
     pub priority: Priority,
     /// The delay that was last requested.

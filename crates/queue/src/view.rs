@@ -47,7 +47,7 @@ pub struct TubeView {
     pub total_jobs: u64,
     /// The number of blocked reserves and pulls that watch the tube.
     pub waiting: u64,
-    /// The number of jobs deleted from the tube since it was created.
+    /// The number of jobs that `delete` has removed from the tube since it was created.
     pub deletes: u64,
     /// The number of `pause-tube` commands since the tube was created.
     pub pauses: u64,

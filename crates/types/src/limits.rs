@@ -30,12 +30,12 @@ pub const SAFETY_MARGIN_MS: u64 = 1_000;
 /// the reply. All replicas must agree on it, so a change requires a new feature level.
 pub const SUSPENDED_RESERVE_RECHECK_MS: u64 = 500;
 
-/// The maximum number of timers that `apply` fires before an entry's commands, so that a mass expiry cannot stall it.
-/// This is a few milliseconds of work.
+/// The number of due timers that `apply` fires at most before an entry's commands, if there is no backlog, so that a
+/// mass expiry cannot stall it. This is a few milliseconds of work.
 ///
 /// Fewer timers than this usually become due during an election, so the first command afterwards sees the effects of
-/// all of them. If due timers remain, they are a *backlog*, and later entries use the smaller limits below. All
-/// replicas must stop at the same timer, so a change requires a new feature level.
+/// all of them. If due timers remain, they are a *backlog*, and later entries use the limits below. All replicas must
+/// stop at the same timer, so a change requires a new feature level.
 pub const TIMERS_PER_ENTRY_MAX: usize = 1_000;
 
 /// The number of timers that a tick, or another entry with leader commands, fires while there is a backlog. This is
@@ -94,7 +94,7 @@ pub const LABELS_MAX: usize = 8;
 /// The maximum total length of the names and values of a message's labels.
 pub const LABELS_BYTES_MAX: usize = 512;
 
-/// The stored length of the error text that a worker reports for a failed delivery.
+/// The maximum stored length of the error text that a worker reports for a failed delivery.
 pub const ERROR_BYTES_MAX: usize = 200;
 
 /// The longest name, token name or address that is stored for a worker.
@@ -106,7 +106,8 @@ pub const HISTORY_BYTES_DEFAULT: u64 = 1 << 30;
 /// The largest body that history keeps.
 pub const HISTORY_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
-/// The bodies that one log entry may copy into history. A mass deletion must not stall the store.
+/// The maximum total size of the bodies that one log entry copies into history, so that a mass deletion cannot stall
+/// the store.
 pub const HISTORY_BODIES_PER_ENTRY_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The maximum length of an `Idempotency-Key` or a deduplication ID.
@@ -114,7 +115,8 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 /// How long an idempotency key is remembered. This is longer than clients usually retry.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 600_000;
-/// The default size limit of a request to the HTTP API. It fits a full batch of messages with all their attributes.
+/// The size limit of a request to the HTTP API, except an import. It fits a full batch of messages with all their
+/// attributes.
 pub const API_REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 /// The maximum number of messages that the pulls of one entry receive together, not counting the first message of each
@@ -167,7 +169,8 @@ pub const TUBES_MAX_DEFAULT: u64 = 1_000_000;
 /// The maximum number of tubes that one connection can watch. A reserve carries all their names in one command.
 pub const WATCH_NAMES_MAX_DEFAULT: usize = 1_024;
 
-/// The maximum number of commands in a batch. It bounds the time to decode and apply the batch.
+/// The maximum number of commands in a batch. The node counts a command once per message that it may affect. This
+/// bounds the time to decode and apply the batch.
 pub const BATCH_COMMANDS_MAX: usize = 1_024;
 
 /// The maximum size of a batch. A single larger command gets a batch of its own.
@@ -200,8 +203,8 @@ pub const LARGE_ENTRY_BYTES_MIN: usize = 256 * 1024;
 /// it.
 pub const ENTRIES_IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The maximum size of the commands that a node's clients have submitted and that are not yet applied. If nothing is
-/// pending, one command is admitted regardless of its size.
+/// The maximum size of the commands that a node's clients have submitted and that are not yet applied. A node with
+/// little memory uses a lower limit. If nothing is pending, one command is admitted regardless of its size.
 pub const NODE_PENDING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The maximum number of pipelined commands of one connection that await a reply.
@@ -226,7 +229,8 @@ pub const API_SESSIONS_MAX: usize = 80_000;
 pub const API_CONNECTIONS_MAX: usize = 10_000;
 
 /// The memory that one node may use for replies that slow beanstalkd clients have not read. Above it, the node closes
-/// the connection that has been stalled longest. Bodies that are still on disk do not count.
+/// the connection that has been stalled longest. Bodies that are still on disk do not count. A node with little memory
+/// uses a lower limit.
 pub const UNSENT_REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The default size of a node's cache of the newest bodies. It covers a queue of ordinary length; older bodies are read
@@ -234,15 +238,15 @@ pub const UNSENT_REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const BODY_CACHE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 
 /// The memory that one node may use for partially received job bodies, over all connections. Above it, the node closes
-/// the connection that has been stalled longest.
+/// the connection that has been stalled longest. A node with little memory uses a lower limit.
 pub const PARTIAL_BODY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// A job body of at least this size is *large*. Large bodies have a budget of their own while they are received, so
 /// that they neither exhaust the memory nor delay small ones.
 pub const LARGE_BODY_BYTES_MIN: usize = 1024 * 1024;
 
-/// The maximum total size of the large bodies that one node receives at the same time. If there is no other, one body
-/// is admitted regardless of its size.
+/// The maximum total size of the large bodies that one node receives at the same time. A node with little memory uses a
+/// lower limit. If there is no other, one body is admitted regardless of its size.
 pub const LARGE_BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The average rate, after a grace period of 30 s, at which a client must send a large body while other large bodies

@@ -274,7 +274,7 @@ pub enum BulkOperation {
     /// Makes the message ready and resets its failure count. A dead letter in another queue returns to the command's
     /// queue.
     Retry,
-    /// Returns a dead letter to its source queue.
+    /// Returns a dead letter to its source queue, unless that is closed or no longer exists.
     Redrive,
     /// Moves the message to the back of the named queue or tube.
     Move(TubeName),

@@ -44,7 +44,7 @@ pub enum AttemptOutcome {
     Failed = 2,
     /// The worker rejected the message.
     Rejected = 3,
-    /// The worker returned the message without a failure.
+    /// The worker returned the message without a failure, or closed its session normally.
     Released = 4,
     /// The worker buried the message.
     Buried = 5,

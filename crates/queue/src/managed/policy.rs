@@ -66,8 +66,8 @@ pub struct Rate {
 pub struct PerKeyPolicy {
     /// The maximum number of messages in flight per key. Ignored if `ordered` is set.
     pub concurrency: Option<u32>,
-    /// Delivers a key's messages one at a time. A message that has failed blocks its key until it is acknowledged or
-    /// dead.
+    /// Delivers a key's messages one at a time, unless a pull asks for consecutive ones. A message that has failed
+    /// blocks its key until it is acknowledged or dead.
     pub ordered: bool,
     /// Serves the keys round-robin, regardless of how many messages each has.
     pub fair: bool,

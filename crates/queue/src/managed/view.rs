@@ -100,7 +100,8 @@ pub struct MessageView {
     pub created: Timestamp,
     /// When a delayed message becomes ready, or the deadline of a message in flight.
     pub until: Option<Timestamp>,
-    /// The session that has reserved the message. For a lease, this is the default session ID.
+    /// The session that has reserved the message. For a lease, this is the default session ID, and for an orphaned
+    /// reservation, [`SessionId::ORPHAN`].
     pub holder: Option<SessionId>,
     /// The worker that has the message, if it is known.
     pub worker: Option<Arc<WorkerInfo>>,

@@ -25,7 +25,8 @@ impl Machine {
     /// Completes the session's blocked reserve, if it has one, without a job. A reserve gets `reply`, and a pull gets
     /// an empty result.
     ///
-    /// This happens on a timeout, on `DEADLINE_SOON`, and when the client half-closes (protocol 1.10, 6.6 and 6.7).
+    /// This happens on a timeout, on `DEADLINE_SOON`, when the client half-closes (protocol 1.10, 6.6 and 6.7), and
+    /// when a retry replaces a blocked pull.
     pub(super) fn finish_blocked_reserve(
         &mut self,
         session: SessionId,

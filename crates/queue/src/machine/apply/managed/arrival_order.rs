@@ -1,4 +1,5 @@
-//! Delivers each key's messages in order of arrival, regardless of priority and state (ADR 0016).
+//! Delivers an ordered key's ready messages in order of arrival, regardless of priority, from feature level 3 (ADR
+//! 0016).
 
 use trellis_types::{JobId, Timestamp};
 

@@ -71,7 +71,8 @@ impl Machine {
         }
     }
 
-    /// Returns the source queue of a dead letter. That queue may no longer exist. Returns `None` for other messages.
+    /// Returns the source queue of a dead letter, which may no longer exist. The result is [`SOURCE_BY_NAME`] for an
+    /// imported one if no queue has the name of its source. Returns `None` for other messages.
     pub(crate) fn dead_letter_source(&self, job: JobId) -> Option<TubeId> {
         let DeadLetterInfo { queue, tube, .. } = self.attributes.get(&job)?.dead_letter.as_ref()?;
         match *tube {
