@@ -112,7 +112,8 @@ pub enum RunVerdict {
     /// An invariant was violated, or the cluster did not recover.
     #[serde(rename = "broken")]
     Failed,
-    /// No violation was found, but a nemesis failed or the workload did too little, for example.
+    /// The run neither passed nor failed. For example, a nemesis returned an error, the workload did too little, or one
+    /// of a disk scenario's own expectations was not met.
     #[serde(rename = "rejected")]
     Inconclusive,
 }

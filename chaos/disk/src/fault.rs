@@ -29,7 +29,8 @@ pub enum Operation {
 pub enum Effect {
     /// The operation returns this error and changes nothing.
     Fail(Errno),
-    /// A read, write, sync or creation waits this long and then proceeds normally.
+    /// A read, write, sync or creation waits this long and then proceeds normally. Opening a file and setting its size
+    /// are not delayed.
     Delay(Duration),
     /// A write or sync takes this many times as long as usual.
     Slow(u32),

@@ -101,7 +101,7 @@ impl FaultyFs {
         self.rules.lock().evaluate(operation, &path)
     }
 
-    /// Evaluates the rules for creating the entry `name` in `dir`, which may not exist yet.
+    /// Evaluates the rules for creating the entry `name` in `dir`. The entry need not exist yet.
     fn effects_for_create(&self, dir: u64, name: &OsStr) -> Effects {
         if self.rules.lock().is_empty() {
             return Effects::default();

@@ -16,7 +16,8 @@ impl Cluster {
     /// change.
     ///
     /// The node must have libfaketime loaded, and a test process with the same clock must see the offset. After a
-    /// forward step, the node itself must also report a time that is at least that far ahead.
+    /// forward step, the node itself must also report a time that is at least that far ahead. Both checks allow an
+    /// error of 2 s.
     pub fn set_clock(&mut self, node: usize, offset_s: i64) -> Result<()> {
         let clock = self
             .clocks

@@ -182,7 +182,8 @@ impl Cluster {
         addresses
     }
 
-    /// Attaches the workload. From now on, node starts and exits are recorded in its history.
+    /// Attaches the workload. From now on, [`Self::start`], [`Self::kill`] and [`Self::record_event`] write to its
+    /// history.
     pub fn set_workload(&mut self, workload: Recording) {
         self.workload = Some(workload);
     }
@@ -209,7 +210,8 @@ impl Cluster {
             .context("this scenario has no volumes")
     }
 
-    /// Returns the node's faulty file system. Fails unless the setup has `faulty_disks`.
+    /// Returns the node's faulty file system. Fails unless the setup has `faulty_disks` or the cluster runs on
+    /// loopback.
     pub fn disk(&self, node: usize) -> Result<&Mount> {
         self.disks
             .get(node)

@@ -62,7 +62,7 @@ impl BackupFixture<'_> {
     }
 
     /// Runs a `trellis` command and cuts the power once it has issued more than `after` operations of the given type.
-    /// Returns false if the command finished with fewer.
+    /// Returns false if the command finished before that.
     fn run_with_power_cut(&mut self, args: &[&str], operation: &str, after: u64) -> Result<bool> {
         let hang_rule = format!("on {operation} hang 3600 after={after} times=1");
         self.disk.send(&hang_rule)?;

@@ -4,7 +4,7 @@
 //! workload, and pass the history to the checker. The others verify their expectations directly.
 //!
 //! Unlike the nemeses for the same faults, they pace themselves by replies and require no minimum rate, so they also
-//! run on a slow machine. Their names are separate from those of the nemeses.
+//! run on a slow machine. A disk scenario and a nemesis can have the same name, such as `power-cut`.
 
 mod backups;
 mod context;

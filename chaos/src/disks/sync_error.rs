@@ -1,4 +1,5 @@
-//! Scenarios: one sync fails. The node must exit with one error message and a dedicated exit code (I19).
+//! Scenarios: one sync fails. The node must stop acknowledging changes (I19), and exit with one error message and a
+//! dedicated exit code.
 
 use std::time::Duration;
 

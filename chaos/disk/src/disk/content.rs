@@ -276,8 +276,8 @@ impl FileContent {
         }
     }
 
-    /// Flips one bit in both the dirty page and the backing file, wherever the byte is stored. Returns false if it is
-    /// out of range.
+    /// Flips one bit in both the dirty page and the backing file, wherever the byte is stored. Returns false if
+    /// `offset` or `bit` is out of range.
     pub(super) fn flip_bit(&mut self, offset: u64, bit: u8) -> io::Result<bool> {
         if offset >= self.size || bit > 7 {
             return Ok(false);

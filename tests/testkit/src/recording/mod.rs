@@ -2,6 +2,7 @@
 //!
 //! Clients record when they send each request of the workload, and its reply or that its outcome is unknown. They reach
 //! the nodes and the clock through an [`Environment`], so the same code runs on real sockets and in the simulation.
+//! *Plain tubes* are those that the beanstalkd workload uses, as opposed to the queues of the [`managed`] load.
 //!
 //! A [`Recording`] drives these clients against real nodes. Its owner starts it, injects faults and reports them with
 //! [`Recording::record_nemesis`], heals them, and calls [`Recording::drain_and_finish`]. That stops the load, deletes

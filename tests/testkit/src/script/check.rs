@@ -16,7 +16,7 @@ pub enum Check {
     NotFound,
     /// The reply has exactly these keys in this order, followed only by `trellis-*` keys.
     Keys(Vec<String>),
-    /// Exactly these keys have values in double quotes. `trellis-*` keys are ignored.
+    /// Exactly these keys, in this order, have values in double quotes. `trellis-*` keys are ignored.
     Quoted(Vec<String>),
 }
 

@@ -15,7 +15,8 @@
 //! ann stats-job $b: state=reserved pri=10 time-left=58..60
 //! ```
 //!
-//! [`parse()`] reads the scripts of a file, and [`run_suite`] runs them. `tests/protocol/README.md` describes the syntax.
+//! [`parse()`] reads the scripts of a file, and [`run_suite`] runs them. `tests/protocol/README.md` describes the
+//! syntax.
 
 mod check;
 mod fixture;

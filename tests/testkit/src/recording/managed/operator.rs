@@ -1,7 +1,7 @@
 //! Drives one scenario: creates its queues, operates on them, audits them and deletes them.
 //!
-//! A request that timed out may still arrive later. Requests are therefore conditional or name a selection, so that a late
-//! duplicate changes nothing.
+//! A request that timed out may still arrive later. Where the API allows it, requests are therefore conditional or name
+//! a selection, so that a late duplicate changes nothing.
 
 use std::{
     sync::{Arc, atomic::Ordering},
