@@ -17,7 +17,7 @@
 
 /* 2026-01-01. */
 #define WALL_SECONDS 1767225600
-/* Long enough after the machine's start for every moment that is reckoned back from now. */
+/* Large enough that subtracting a duration from the current instant does not underflow. */
 #define MONOTONIC_SECONDS 100000000
 
 static int known;

@@ -35,7 +35,7 @@ pub(crate) struct JobHistory {
 pub(crate) struct TubeHistory {
     /// Indexes into [`Partition::jobs`].
     pub(crate) jobs: Vec<usize>,
-    /// The indexes of the tube's kicks, pauses, peeks, `stats-tube` requests and reserves that timed out.
+    /// The indexes of the tube's kicks, pauses, peeks at its lists, `stats-tube` requests and reserves that timed out.
     pub(crate) ops: Vec<usize>,
     /// The invocation times of the unseen reserves that watched this tube, in ascending order.
     pub(crate) unseen_reserves: Vec<Nanos>,

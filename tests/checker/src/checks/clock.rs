@@ -175,7 +175,8 @@ fn check_reserve_timeouts(run: &Run) -> Option<Finding> {
         let waited = op.completed_at - op.invoked_at;
         let description = match timeout {
             None => "a reserve without a timeout timed out".to_owned(),
-            // A draining node answers within a second, so that the client can settle its jobs (docs/COMPAT.md).
+            // A draining node ends the reserve of a client that holds a job within a second, so that the client can
+            // settle the job (docs/COMPAT.md).
             Some(_) if run.is_during_drain(op) => return None,
             Some(timeout) if waited.saturating_add(early) < timeout.as_ms() * MILLI => {
                 format!(

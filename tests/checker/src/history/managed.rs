@@ -10,7 +10,8 @@ use crate::workload::scenario::{Action, Consumer, Scenario};
 pub struct ManagedLoad {
     /// The number of scenarios that run at the same time.
     pub concurrency: u32,
-    /// Whether the cluster is healthy whenever no fault is recorded. Real processes on a busy machine can stall at any time.
+    /// Whether the cluster is healthy whenever no fault is recorded. That is not so for real processes, which can stall
+    /// at any time on a busy machine.
     pub all_faults_known: bool,
 }
 

@@ -13,7 +13,8 @@ use crate::stalls::{GroupStalls, LogStalls};
 
 pub use assemble::HistoryError;
 
-/// The numbers of the faults that stop a node with `SIGTERM`: a single drain and a rolling restart.
+/// The numbers of the faults that stop a node with `SIGTERM`: a single drain and a rolling restart. The simulation also
+/// records a leadership transfer as number 8.
 const DRAIN_FAULTS: [u32; 2] = [8, 43];
 
 /// A complete history, with each request joined to its outcome.
@@ -153,7 +154,7 @@ impl Run {
                 && self.is_fault_free(op.invoked_at, op.completed_at))
     }
 
-    /// Whether a node was stopping with `SIGTERM` during this operation.
+    /// Whether one of the [`DRAIN_FAULTS`] was active on any node during this operation.
     pub(crate) fn is_during_drain(&self, op: &Operation) -> bool {
         self.had_fault(&DRAIN_FAULTS, op.invoked_at, op.completed_at)
     }

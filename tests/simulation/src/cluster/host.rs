@@ -101,7 +101,7 @@ pub(super) struct Host {
     pub(super) initial_members: Vec<String>,
     pub(super) join: Vec<String>,
     pub(super) node_lease: Duration,
-    /// The job limit that the next process reports for its memory.
+    /// The job limit of the next process. A real node derives it from its memory.
     pub(super) jobs_max: u64,
     /// How much faster the monotonic clock runs than simulated time, in parts per million. It may be negative.
     pub(super) drift_ppm: i64,

@@ -2,8 +2,8 @@
 //!
 //! At random intervals it chooses a fault and a victim, unless three faults are already active. It skips a fault whose
 //! preconditions do not hold, for example one that could lose a majority of the disks. The start and end of each fault
-//! are recorded in the history. A fault is counted only if it took effect; a cut link, for example, must have blocked a
-//! packet.
+//! are recorded in the history. A cut link counts as a fault only if it blocked a packet, and a failed sync, a stale
+//! disk or a duplicate only if the process stopped. All other faults are assumed to take effect.
 //!
 //! Hosts are identified by their index in `World::hosts`.
 

@@ -11,7 +11,7 @@
 //!   blocked reserve;
 //! - a job's reserve count includes every delivery to a client, and no acknowledged job is lost.
 //!
-//! An error is a message that starts with the kind of violation, such as `DOUBLE:`.
+//! An error is a message that starts with the kind of violation, such as `DUPLICATE:`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -14,7 +14,7 @@ pub struct Violation {
     pub message: String,
 }
 
-/// Returns the part of a violation's message before the first colon, such as `DOUBLE`.
+/// Returns the part of a violation's message before the first colon, such as `DUPLICATE`.
 pub fn violation_kind(message: &str) -> &str {
     message.split(':').next().unwrap_or(message)
 }

@@ -9,8 +9,8 @@ use crate::{
     workload::scenario::{Action, Consumer, Message, Operation, Route, Scenario},
 };
 
-/// The feature level from which failures, order, leases, webhooks and message history are checked. The upper bound of
-/// retention needs level 4.
+/// The feature level from which failures, order, leases, early expiry, webhooks and message history are checked. The
+/// upper bound of retention needs level 4.
 const STRICT_LEVEL_MIN: u32 = 3;
 
 /// The events of one scenario, grouped by message and delivery.

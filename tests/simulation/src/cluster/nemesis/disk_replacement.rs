@@ -62,7 +62,7 @@ impl Nemesis {
         );
     }
 
-    /// Returns whether another disk may be lost. All initial members must be running without an active fault, a
+    /// Returns whether another disk may be lost. All initial members must be running, no fault may be active, a
     /// restored cluster must be complete, and the lost disks must remain a minority.
     pub(super) fn may_lose_disk(&self, world: &World) -> bool {
         let node_count = world.clients.nodes.len();
