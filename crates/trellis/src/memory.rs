@@ -12,7 +12,8 @@ const NO_LIMIT: u64 = 1 << 62;
 
 /// What even the smallest node needs in addition to its jobs and to the buffers that scale with its memory.
 const FIXED_BYTES: u64 = 64 * 1024 * 1024;
-/// Caches, write buffers and connections take a quarter of the memory under load. Storage stops growing at 2 GiB.
+/// The most memory that is set aside for caches, write buffers and connections. Under load they take a quarter of the
+/// memory, but those of storage reach their full size on a node with 2 GiB.
 const BUFFER_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// Returns how many jobs fit into `bytes` of memory after overhead. The result is at least 1,000 and at most

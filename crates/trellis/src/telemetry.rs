@@ -1,7 +1,7 @@
 //! Logging to standard error, and the final line that gives the reason for an exit.
 //!
-//! Error messages bypass the log filter, but use the log's format. After a fatal error the log is muted, so that the
-//! reason remains the last line.
+//! The messages of [`print_error`] bypass the log filter, but use the log's format. After a fatal error the log is
+//! muted, so that the reason remains the last line.
 
 use std::{
     io::{self, IsTerminal as _, Write},

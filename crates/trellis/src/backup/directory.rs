@@ -26,7 +26,8 @@ struct BackupEntry {
 }
 
 /// The backups in `directory`, newest first. They are ordered by the time in their headers, because copying a file can
-/// change its name and modification time. Files with an unreadable header come first, since they may be the newest.
+/// change its name and modification time. Backups with an unreadable header come first, since they may be the newest.
+/// Partial and unrelated files are omitted.
 fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
     let to_failure = |error: io::Error| {
         let message = format!("cannot read directory {}: {error}", directory.display());
@@ -63,8 +64,8 @@ fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
     Ok(entries)
 }
 
-/// Calls `attempt` with `path`. If that is a directory, tries its backups from newest to oldest until one is not damaged.
-/// Any other error ends the search, because falling back to an older backup would lose jobs needlessly.
+/// Calls `attempt` with `path`. If that is a directory, tries its backups from newest to oldest until one is not
+/// damaged. Any other error ends the search, because falling back to an older backup would lose jobs needlessly.
 pub(crate) fn with_latest<T>(
     path: &Path,
     mut attempt: impl FnMut(&Path) -> Result<T, Failure>,

@@ -1,4 +1,4 @@
-//! `trellis backup …`: saves, describes and checks backups.
+//! `trellis backup …`: saves, lists, copies, describes and verifies backups.
 
 use std::{io::Read, path::Path, time::Instant};
 

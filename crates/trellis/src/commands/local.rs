@@ -2,8 +2,8 @@
 //!
 //! Each node is a child process that runs `trellis serve`. One event loop supervises them. When all nodes are ready for
 //! the first time, it connects the Raft groups, applies the project file and prints the addresses. It restarts a node
-//! that exits, unless `--no-restart` is given. The kernel sends SIGTERM to the nodes when this process exits, so none
-//! is left behind.
+//! that exits, unless `--no-restart` is given or the node fails permanently during the first startup. The kernel sends
+//! SIGTERM to the nodes when this process exits, so none is left behind.
 
 mod ephemeral;
 mod events;

@@ -16,8 +16,8 @@ pub(crate) fn completions(shell: Shell) {
 
 /// Runs `trellis man DIR`, which writes `trellis.1` and a page for each command.
 pub(crate) fn write_man_pages(dir: &Path) -> Result<(), Failure> {
-    // These commands use the display name `trellis`, so that `-v` prints the program's name as beanstalkd does. Their
-    // man pages need distinct names.
+    // A command with `ServeArgs` has the display name `trellis`, so that `-v` prints the program's name as beanstalkd
+    // does. It gets a man page only under a distinct name.
     let command = help::command()
         .mut_subcommand("serve", |serve| serve.display_name("trellis-serve"))
         .mut_subcommand("config", |config| {

@@ -162,8 +162,8 @@ fn refusal_reason(
         });
     }
     let available = responding.iter().map(|(member, _)| member.id).chain([me]);
-    // A quarantined node that is a majority by itself may be recovered. An earlier recovery may have been interrupted
-    // before it lifted the quarantine.
+    // A quarantined node that is a majority by itself may be recovered with `--force`. An earlier recovery may have
+    // been interrupted before it lifted the quarantine.
     let is_startable = survivor.quarantine_reason().is_none() || !responding.is_empty();
     if is_startable && survivor.membership().is_majority(&available.collect()) {
         let names: Vec<&str> = responding

@@ -3,8 +3,8 @@
 //! Four layers are merged, and each overrides the ones before it: the defaults, the TOML file, `TRELLIS_*` environment
 //! variables, and flags. The source of each value is recorded, so that an error can name it.
 //!
-//! This module checks only keys and types. [`Settings`](crate::config::settings::Settings) checks the values and how they
-//! relate.
+//! This module checks only keys and types. [`Settings`](crate::config::settings::Settings) checks the values and how
+//! they relate.
 
 use std::{env, fs};
 

@@ -25,14 +25,15 @@ use trellis_rpc::ClusterId;
 use trellis_store::{BackupMetadata, RocksStateStore};
 use trellis_types::NodeId;
 
-/// The capacity of the channel to the client. A chunk has a few MiB at most, and usually much less.
+/// The capacity of the channel to the client. A chunk is one compressed block of the backup, which holds about 1 MiB of
+/// rows and bodies, or more if its last body is large.
 const BUFFERED_CHUNKS_MAX: usize = 8;
 
 /// The nice increment of the backup thread, which gives priority to the threads that serve clients.
 const NICE: i32 = 10;
 
-/// The file in the data directory with the time of the last backup. It is hidden, because earlier releases refuse a new
-/// directory with other unknown files.
+/// The file in the data directory with the time of the last backup. Its name starts with a dot, because earlier
+/// releases refuse a new data directory that contains an unknown file, unless it is hidden.
 const TIME_FILE: &str = ".last-backup";
 
 /// Creates backups of this node, and records when a client last saved one.

@@ -24,7 +24,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the process may take to exit after a fatal error.
 const FAILURE_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Resolving the symbols of a backtrace takes seconds on a busy machine. The thread keeps its locks meanwhile.
+/// How long the process may take to exit after a panic if `RUST_BACKTRACE` is enabled. Resolving the symbols of a
+/// backtrace takes seconds on a busy machine. The panicking thread keeps its locks meanwhile.
 const BACKTRACE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Installs the hooks that end the process with [`Exit::Disk`] on a disk failure and with [`Exit::Defect`] on a panic.

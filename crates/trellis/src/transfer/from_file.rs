@@ -160,8 +160,8 @@ pub(crate) fn import(
     copier.print_report(result.and_then(|()| damage_result()), args.json)
 }
 
-/// Plans the restore of the managed queues, and lists what will be lost. There is no plan if the target has no usable
-/// HTTP API.
+/// Plans the restore of the managed queues, and lists what will be lost. If the target has no usable HTTP API, there is
+/// no plan; that is an error with `--api`, or if an earlier run has partly restored a queue.
 fn plan_restore(
     args: &ImportArgs,
     source: &FileSource,

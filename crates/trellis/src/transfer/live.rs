@@ -67,8 +67,8 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     import.copier.print_report(result, args.json)
 }
 
-/// Returns whether both connections lead to the same server or cluster. It uses a random tube on the target, and looks
-/// for that tube on the source.
+/// Returns whether both connections lead to the same server or cluster. It creates a tube with a random name on the
+/// target, and looks for that tube on the source.
 fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, ServerError> {
     let name = target.use_marker_tube()?;
     Ok(!source.tubes(&[name])?.is_empty())

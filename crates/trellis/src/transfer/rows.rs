@@ -62,7 +62,7 @@ pub(crate) struct JobRowExtras {
     pub body_crc: u32,
 }
 
-/// Converts a binlog header to a job row, for a cluster whose time is `now` and counts milliseconds since 1970.
+/// Converts a binlog header to a job row, for a cluster whose time equals Unix time and is currently `now`.
 pub(crate) fn to_job_row(header: &Header, extras: &JobRowExtras, now: Timestamp) -> JobRow {
     let seconds = |ns: u64| Seconds(u32::try_from(ns / NANOS_PER_SECOND).unwrap_or(u32::MAX));
     let until = Timestamp(header.deadline_ns.div_ceil(NANOS_PER_MS));

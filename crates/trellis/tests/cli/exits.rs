@@ -1,5 +1,5 @@
-//! Tests how the binary exits: the code and message for each cause, and the handling of signals. `docs/operations.md`
-//! lists the exit codes.
+//! Tests how the binary exits: the code and message for each cause, and the handling of signals, for both `serve` and
+//! `local`. `docs/operations.md` lists the exit codes.
 
 use std::{
     fs,
@@ -102,7 +102,7 @@ fn a_locked_dir_exits_with_73_a_used_address_with_71_and_a_newer_format_with_76(
         "{output}"
     );
 
-    // A conflict on any of the ports produces the same message, and creates no data directory.
+    // A conflict on the client, peer or admin port produces the same message, and creates no data directory.
     let new_dir = dir.path().join("begun");
     for (index, key) in [(0, "listen"), (1, "peer_listen"), (2, "admin_listen")] {
         let mut ports = [other, other + 1, other + 2];

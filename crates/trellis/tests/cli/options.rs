@@ -1,4 +1,5 @@
-//! Tests of the binary's flags, usage errors, Unix sockets and socket activation. They cover edges 133 and 134.
+//! Tests of the binary's flags, usage errors, Unix sockets and socket activation. They cover edge cases 133 and 134 of
+//! `docs/protocol.md`.
 
 use std::{
     fs,

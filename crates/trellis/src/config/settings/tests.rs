@@ -131,7 +131,8 @@ fn a_port_conflict_disables_the_api_only_on_its_default_address() {
     assert!(!open.expect("an API").is_default);
 }
 
-/// The membership stores this address, and each other node would take it for its own machine.
+/// The membership stores `peer_address`. If that is unspecified or loopback, other nodes would connect to their own
+/// machine.
 #[test]
 fn an_unreachable_peer_address_is_rejected() {
     let expected = "expected the HOST:PORT at which other nodes can reach this node; peer_address defaults to this node's entry in initial_members, or else to peer_listen";

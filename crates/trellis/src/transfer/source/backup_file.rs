@@ -96,7 +96,7 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
                     _ => 0,
                 };
                 let header = to_binlog_header(&job, clock);
-                // A plain job has no trailer, so its checksum covers only the body.
+                // `import --out` writes plain jobs, which have no trailer, so it needs the checksum of the body alone.
                 let crc = match job.trailer_bytes {
                     0 => crc,
                     _ => crc32c::crc32c(&record.body[..header.body_bytes as usize]),

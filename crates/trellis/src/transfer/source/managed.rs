@@ -25,7 +25,7 @@ pub(crate) struct ManagedMetadata {
     queues: BTreeMap<TubeName, (TubeId, QueueConfig)>,
     keys: BTreeMap<MessageGroupId, String>,
     attributes: BTreeMap<JobId, Attributes>,
-    /// The position of each job whose position differs from its ID.
+    /// The `JobRow::order` of each job for which it differs from the ID.
     orders: BTreeMap<JobId, u64>,
     /// The messages that have no TTR of their own.
     without_ttr: BTreeSet<JobId>,

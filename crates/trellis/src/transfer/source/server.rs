@@ -21,7 +21,7 @@ use crate::transfer::{
 /// each needs a round trip to a majority.
 const READ_CONNECTIONS: usize = 16;
 
-/// The most tubes or jobs whose stats are requested in one round.
+/// The most tubes whose stats are requested in one round, and the upper bound of `Source::scan_window`.
 const STATS_BATCH_MAX: u64 = 1_024;
 
 /// The server from which an import takes jobs.

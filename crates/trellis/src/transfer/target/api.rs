@@ -15,7 +15,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns a client for the target's HTTP API, or a message that explains why there is none.
 ///
 /// It uses `--api` if given, and otherwise tries `TRELLIS_API` and the target's default API port. A marker tube
-/// verifies that the API belongs to the same cluster.
+/// verifies that the API belongs to the same cluster, if the token may read that tube.
 pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, String> {
     let to = &target.client.address.clone();
     if target.client.stat("trellis-members").is_err() {

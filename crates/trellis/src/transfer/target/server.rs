@@ -151,7 +151,7 @@ impl Target {
         }
     }
 
-    /// Uses a tube with a random name, by which another connection can recognize this server.
+    /// Switches to a tube with a random name, by which another connection can recognize this server.
     pub(crate) fn use_marker_tube(&mut self) -> Result<TubeName, ServerError> {
         let name = format!("trellis-import-{:016x}", rand::random::<u64>());
         let name =
