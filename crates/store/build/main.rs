@@ -2,8 +2,9 @@
 //! copy.
 //!
 //! `.cargo/config.toml` sets `ROCKSDB_LIB_DIR`, which turns off the build in `librocksdb-sys` and leaves its
-//! `-lrocksdb`. This script adds the directory in which the linker finds that library. It does nothing if the variable
-//! names a directory that has a library, or is not set: `cargo install --git` does not read the configuration file.
+//! `-lrocksdb`. This script adds the directory in which the linker finds that library. It does nothing if
+//! `ROCKSDB_COMPILE` is enabled, or if `ROCKSDB_LIB_DIR` names a directory that has a library, or is not set: `cargo
+//! install --git` does not read the configuration file.
 
 mod conda;
 mod source;

@@ -116,8 +116,8 @@ pub(crate) fn create_and_lock(dir: &Path) -> Result<DirLock, OpenError> {
 /// Rejects a directory that contains unrelated files, before anything is written to it. The operator has probably given
 /// the wrong path, such as the parent of several data directories.
 fn reject_foreign_dir(dir: &Path) -> Result<(), OpenError> {
-    // Any of these identifies a data directory, whatever else it contains. During and after a rebuild, `FORMAT` is
-    // absent.
+    // Any of these identifies a data directory, whatever else it contains. From a rebuild until the next start,
+    // `FORMAT` is absent.
     let markers = ["FORMAT", "quarantine", "evidence"];
     if markers.iter().any(|name| dir.join(name).exists()) {
         return Ok(());

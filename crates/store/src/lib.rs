@@ -2,7 +2,7 @@
 //!
 //! [`Store::open`] opens a data directory, which contains:
 //!
-//! - `LOCK`, `FORMAT` and `members`
+//! - `LOCK`, `FORMAT`, `members` and `pid`
 //! - `log/`: the Raft log and the node's identity, in segment files that are synced on every write ([`LogStore`])
 //! - `state/CURRENT` and `state/<generation>/`: a copy of the state machine in RocksDB, written asynchronously
 //!   ([`RocksStateStore`])

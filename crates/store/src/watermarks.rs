@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use parking_lot::{Condvar, Mutex};
 
-/// The only data that the log and the stored state exchange while the node runs.
+/// The only data, apart from a failure, that the log and the stored state exchange while the node runs.
 pub(crate) struct Watermarks {
     state: Mutex<WatermarkState>,
     changed: Condvar,
@@ -63,8 +63,8 @@ impl Watermarks {
         self.state.lock().synced_end.checked_sub(1)
     }
 
-    /// Blocks until the log is synced up to `index`. Returns false if `should_stop` returns true. Code that changes its
-    /// result must then call [`Watermarks::wake`].
+    /// Blocks until the log is synced up to `index`. Returns false if `should_stop` returns true. Code that makes
+    /// `should_stop` true must then call [`Watermarks::wake`].
     pub(crate) fn wait_synced(&self, index: u64, should_stop: impl Fn() -> bool) -> bool {
         let mut state = self.state.lock();
         while state.synced_end < index_after(Some(index)) {

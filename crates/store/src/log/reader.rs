@@ -89,8 +89,8 @@ impl LogReader {
         }
     }
 
-    /// Reads `range` from disk. The flag is true if the read ended below `bytes_max`, so that the result should cover
-    /// the whole range.
+    /// Reads `range` from disk. The flag is true if fewer than `bytes_max` bytes were read, in which case the result
+    /// should cover the whole range.
     async fn read_disk(
         &self,
         range: Range<u64>,

@@ -1,9 +1,9 @@
 //! The log's writer thread and its queue.
 //!
 //! The writer takes the requests that were queued during the previous sync, up to `batch_bytes`, and performs them as
-//! one atomic write (group commit). It adds the latest commit position to that write, so that position needs no sync of
-//! its own. It then advances the synced watermark and completes the requests in order. After a failed write, it fails
-//! all queued requests and exits.
+//! one atomic write (group commit). Unless the write includes a truncation, it adds the latest commit position, which
+//! thus needs no sync of its own. It then advances the synced watermark and completes the requests in order. After a
+//! failed write, it fails all queued requests and exits.
 
 use std::collections::VecDeque;
 use std::io;

@@ -86,7 +86,7 @@ impl Manifest {
 const READ_BYTES: usize = 256 * 1024;
 
 /// Returns the length and CRC-32C of a file, reading it at the rate of `limiter`. It also syncs the file unless
-/// `is_durable` says that RocksDB already has.
+/// `is_durable`, which means that RocksDB has already synced it.
 pub(super) fn checksum_file(
     path: &Path,
     is_durable: bool,

@@ -38,11 +38,12 @@ use crate::rocks::{self, BackgroundError};
 use crate::rocksdb_manifest;
 
 /// The maximum number of table and blob files that a generation keeps open. Two generations are open during an install,
-/// and both must fit in the 1,024 file descriptors that the node sets aside for uses other than client connections.
+/// and both must fit in the 1,024 file descriptors that the node normally sets aside for uses other than client
+/// connections.
 const OPEN_FILES_MAX: i32 = 384;
 
-/// One RocksDB database, in `state/<number>/`. Installing a snapshot creates the next generation. The old one is then
-/// retired, and its files are deleted when its last reader drops it.
+/// One RocksDB database, in `state/<number>/`. Installing a snapshot creates the next generation. Unless the node is
+/// quarantined, the old one is then retired, and its files are deleted when its last reader drops it.
 pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) history_options: Options,

@@ -83,7 +83,7 @@ impl Generation {
         }
     }
 
-    /// Deletes the history segments that the stored state does not know yet, because their records were flushed without
+    /// Deletes the history segments that are newer than the stored state, because their records were flushed without
     /// their window. Replaying the log recreates those that are still needed.
     pub(super) fn delete_segments_ahead_of_state(&self) -> io::Result<()> {
         let Some(family) = self.db.cf_handle(HISTORY_CF) else {

@@ -18,8 +18,8 @@
 //! record:   put a frame, remove a range of frames, or set a named value
 //! ```
 //!
-//! Nothing is updated in place: truncations and purges are records too. A write that does not fit starts the next
-//! segment, and one that is larger than a segment gets a file of its own.
+//! Records are never updated in place: truncations and purges are records too. A write that does not fit starts the
+//! next segment, and one that is larger than a segment gets a file of its own.
 //!
 //! # Reuse
 //!

@@ -2,7 +2,7 @@
 //!
 //! Purged segments are returned to the pool. It keeps about as many as the log used between the last two purges, up to
 //! a limit, so a steady workload creates no files. A background thread deletes the surplus, and creates a spare
-//! whenever the pool is empty.
+//! whenever the pool is empty and the disk has space.
 //!
 //! A reader holds an `Arc` of the segment that it reads. The pool neither reuses nor deletes a segment while such a
 //! reference exists.
