@@ -2,7 +2,7 @@
 //!
 //! With `peer_tls = "required"`, all connections use TLS. With `"both"`, which allows a rolling migration, the listener
 //! accepts TLS and plaintext on the same port, and an outgoing connection falls back to plaintext if the handshake
-//! fails.
+//! fails, but not if it times out.
 
 use std::{collections::BTreeMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 

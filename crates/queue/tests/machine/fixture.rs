@@ -122,8 +122,8 @@ impl Fixture {
         self.apply(EntryContent::Leader(vec![command]));
     }
 
-    /// Applies an entry without client commands. If a delivery timeout is waiting for it, the entry confirms the
-    /// cluster's health.
+    /// Applies an entry without client commands. If a delivery's timeout is due but not confirmed yet, the entry
+    /// confirms the cluster's health, so that the timeout can fire.
     pub(crate) fn tick(&mut self) -> &mut Self {
         let needs_confirmation = self
             .machine

@@ -1,4 +1,4 @@
-//! Workers that outlive their node: orphaned reservations, takeovers and pauses.
+//! Tests of workers that outlive their node: orphaned reservations, takeovers and pauses.
 
 use trellis_queue::{
     Command, CommandReply, CommandStatus, FEATURE_LEVEL, LEVEL_3, LeaderCommand, Setting,

@@ -37,7 +37,7 @@ struct BatchTemplate {
     items: Vec<BatchItem>,
 }
 
-/// A leader command. The first number selects an epoch: 0 is the node's latest, 1 the next, and 2 the previous.
+/// A leader command. The field after the node selects an epoch: 0 is the node's latest, 1 the next, and 2 the previous.
 #[derive(Clone, Debug)]
 enum LeaderCommandTemplate {
     Open(NodeId, u64),
@@ -46,7 +46,7 @@ enum LeaderCommandTemplate {
     Expire(NodeId, u64),
     /// The last field is the grace period in milliseconds.
     Orphan(NodeId, u64, u64),
-    /// Revokes the reservations that were made within the last field's number of milliseconds.
+    /// Revokes recent reservations. The last field is how far back that reaches, in milliseconds.
     Revoke(NodeId, u64, u64),
     Literal(LeaderCommand),
 }

@@ -87,8 +87,7 @@ fn field_number(command: &Command) -> Option<u32> {
     })
 }
 
-/// Writes the protobuf fields of a command to `out`. This runs twice per encoding: once to measure the length and once
-/// to write the bytes.
+/// Writes the protobuf fields of a command to `out`. It serves both to measure their length and to write their bytes.
 fn write_fields(command: &Command, out: &mut impl FieldWriter) {
     match command {
         Command::Put {

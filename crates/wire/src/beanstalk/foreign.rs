@@ -31,7 +31,7 @@ impl ForeignProtocol {
                 b'0'..=b'9'
             ]
         );
-        // A long URL makes the decoder discard the request line unread, but a Host header always follows.
+        // A long URL makes the decoder discard the request line unread, but a browser also sends a Host header.
         let is_host = line
             .get(..5)
             .is_some_and(|name| name.eq_ignore_ascii_case(b"host:"));

@@ -6,7 +6,7 @@ use trellis_wire::beanstalk::{
 };
 
 /// Decodes `bytes` as requests and returns all steps. The input is fed in chunks that cycle through `chunk_sizes`, or
-/// whole if it has no nonzero size.
+/// whole if that list has no nonzero size.
 ///
 /// Asserts that each step consumes input, and that the decoder buffers at most one line or body between chunks.
 #[allow(
