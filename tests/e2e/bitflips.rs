@@ -365,7 +365,8 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
                         status(filled.cluster.admin_address(victim))
                     ));
                 }
-                // The node is serving, so it must either return every job intact or detect the damage when it reads one.
+                // The node is serving, so it must either return every job intact or detect the damage when it reads
+                // one.
                 match filled.check_jobs(victim) {
                     Ok(()) => Ok(None),
                     Err(error) => Err(error.to_string()),
@@ -420,7 +421,7 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
     }));
 }
 
-/// Returns the number in `docs/fault-report.md` of a bit flip in this kind of file.
+/// Returns the fault number in `docs/fault-report.md` of a bit flip in this kind of file.
 fn fault_number(kind: &str) -> u32 {
     match kind.split(':').next() {
         Some("log") => 33,

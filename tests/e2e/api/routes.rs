@@ -345,7 +345,7 @@ fn paginated_lists_miss_no_message() {
     assert_eq!(usage["queues"], json!([{"name": "q", "operations": 300}]));
 }
 
-/// Programs rely on these codes. The codes for an unavailable cluster are tested in the `cluster` test binary.
+/// Programs rely on these codes. The codes for an unavailable cluster are tested in `cluster/api_errors.rs`.
 #[test]
 fn each_client_error_has_its_code() {
     let cluster = start_cluster(1);

@@ -223,8 +223,8 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
 
 #[test]
 fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
-    // With 10 requests per queue, the default fills the delivery slots that all queues share (2,000 with 4 GiB of
-    // memory). Another queue then has only its one reserved slot.
+    // By default, 200 queues with 10 hanging requests each fill the delivery slots that all queues share (2,000 with 4
+    // GiB of memory). Another queue then has only its one reserved slot.
     let hanging_queues = env_or("TRELLIS_HANGING", 200);
     let cluster = Cluster::builder()
         .settings(ALLOW_LOOPBACK)

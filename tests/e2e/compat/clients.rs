@@ -1,4 +1,4 @@
-//! Runs the scenario in `clients/README.md` with real client libraries in six languages.
+//! Runs the scenario in `tests/clients/README.md` with real client libraries in six languages.
 //!
 //! It runs through the followers of a cluster, and also against beanstalkd, which shows that the programs expect the
 //! reference behavior.

@@ -1,5 +1,6 @@
-//! Runs unmodified beanstalkd workers in three languages (`tests/clients/README.md`) on managed queues. Each worker always
-//! fails its job in a different way. The cluster, not the worker, must count the failures and dead-letter the job.
+//! Runs unmodified beanstalkd workers in three languages (`tests/clients/README.md`) on managed queues. Each worker
+//! fails its job on every attempt, in its own way. The cluster, not the worker, must count the failures and dead-letter
+//! the job.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,4 @@
-//! One group on the previous release and one on the current build.
+//! One group on an earlier release and one on the current build.
 //!
 //! Groups forward HTTP requests to each other, so the API is also a protocol between versions.
 

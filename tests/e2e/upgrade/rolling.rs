@@ -170,7 +170,8 @@ fn check_upgrade_from(release: Release) {
     sample_jobs.assert_unchanged(nodes.address(2));
 }
 
-/// `folders/write.sh` created the directory. It has jobs in every state, some in a snapshot and some only in the log.
+/// `tests/folders/write.sh` created the directory. It has jobs in every state, some in a snapshot and some only in the
+/// log.
 #[test]
 fn a_data_directory_of_the_first_release_opens_intact() {
     let program = trellis_binary().expect("the binary was built");

@@ -17,7 +17,7 @@ use trellis_types::{
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// The number of commands in a full batch, as a node sends it under load.
+/// The number of commands in a batch of these benchmarks. A node's batches have up to `limits::BATCH_COMMANDS_MAX`.
 pub(crate) const BATCH_COMMANDS: usize = 256;
 /// The most commands in one measured run. This bounds the state that a benchmark must prepare for a run.
 const RUN_COMMANDS_MAX: u64 = 8_192;

@@ -47,8 +47,8 @@ pub(super) struct DriverThread {
 }
 
 impl DriverThread {
-    /// Opens the connections of thread number `index`. The tube names include `run_id`, unless `--tube` or `--rotate-tubes`
-    /// chooses them.
+    /// Opens the connections of thread number `index`. The tube names include `run_id`, unless `--tube` or
+    /// `--rotate-tubes` chooses them.
     pub(super) fn connect(
         plan: &Plan,
         run_id: &str,

@@ -1,4 +1,4 @@
-//! The archive of release 0.2.0, which also has SQS queues and message history. See `folders/level-3.sh`.
+//! The archive of release 0.2.0, which also has SQS queues and message history. See `tests/folders/level-3.sh`.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! Opens the data directories and backups of earlier releases that have managed queues. `folders/write-managed.sh`
-//! describes their contents.
+//! Opens the data directories and backups of earlier releases that have managed queues.
+//! `tests/folders/write-managed.sh` describes their contents.
 
 mod level_3;
 
@@ -268,14 +268,15 @@ fn the_backup_is_restored_intact_and_costs_no_attempt() {
     fixture.assert_usable();
 }
 
-/// Below level 3 the node closes a queue while it empties it, so it has to open the queue again.
+/// Below feature level 3, the node closes a queue while it empties it. If the deletion does not finish, the node must
+/// reopen the queue.
 #[test]
 fn an_unfinished_deletion_at_level_2_leaves_the_queue_open() {
     let mut fixture = ReleaseFixture::unpack(Release::V0_1);
     fixture.nodes.start_all();
     let client = fixture.api;
     client.expect_ok("PUT", "/queues/q", json!({}));
-    // A request deletes at most 10,000 messages, so two requests cannot empty this queue.
+    // At this level a request deletes at most 10,000 messages, so two requests cannot empty this queue.
     let batch: Vec<_> = (0..100).map(|_| json!({"body": 1})).collect();
     for _ in 0..207 {
         client.expect_ok("POST", "/queues/q/messages", json!({ "messages": batch }));

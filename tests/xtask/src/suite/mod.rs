@@ -96,7 +96,8 @@ fn list(root: &Path) -> Result<Vec<Test>> {
     Ok(tests.collect())
 }
 
-/// Removes the groups that cannot run from `wanted`, and sets up the others. Returns the number of removed tests by reason.
+/// Removes the groups that cannot run from `wanted`, and sets up the others. Returns the number of removed tests by
+/// reason.
 fn exclude_unmet<'a>(
     root: &Path,
     tiers: &'a Tiers,

@@ -21,7 +21,7 @@ pub(super) struct Nats {
     connect_sent: bool,
     input: BytesMut,
     replies: ReorderBuffer<ReplyKey>,
-    /// The number of the latest request. A request's reply subject ends in its number.
+    /// The number of the latest create, put or acknowledgement. The reply subject of such a request ends in its number.
     last_request: u64,
     last_job: u64,
     /// The subject on which each reserved job must be acknowledged.
