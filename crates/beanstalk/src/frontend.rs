@@ -2,7 +2,8 @@
 //!
 //! Addresses are bound at startup, so that configuration errors appear early, but they listen only while the node
 //! serves clients. When the node stops serving, the frontend closes its listeners and connections, so that clients move
-//! to another node (design 7.6).
+//! to another node (design 7.6). Sockets from a service manager are the exception: they never stop listening (see
+//! [`Frontend::inherit`]).
 
 use std::{
     collections::BTreeMap,

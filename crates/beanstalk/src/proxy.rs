@@ -30,8 +30,8 @@ pub(crate) enum HeaderError {
     Io(#[from] io::Error),
 }
 
-/// Reads exactly the header, because a TLS handshake may follow. Returns `None` if the header names no client, as on the
-/// balancer's own health checks.
+/// Reads exactly the header, because a TLS handshake may follow. Returns `None` if the header names no client, as on
+/// the balancer's own health checks.
 pub(crate) async fn read_client_address(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<IpAddr>, HeaderError> {

@@ -1,4 +1,4 @@
-//! Terminates the process after a disk failure (design 10.7).
+//! Terminates the process after a disk failure, or a panic in Raft or `apply` (design 10.7).
 
 use std::{fmt::Display, io, sync::OnceLock};
 

@@ -10,7 +10,8 @@ use openraft::{Config, SnapshotPolicy};
 pub struct ConsensusSettings {
     /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// The lower bound of the random election timeout, after which a follower without a leader campaigns.
+    /// The lower bound of the random election timeout. A follower campaigns once the leader lease has expired and this
+    /// timeout has passed as well.
     pub election_min: Duration,
     /// The upper bound of the election timeout. It is also the leader lease: for this long after a message from the
     /// leader, a follower refuses to vote for another node.
@@ -50,8 +51,8 @@ const APPEND_ENTRIES_MAX: u64 = 4096;
 /// The batch size for openraft's automatic purges. It does not restrict `Consensus::purge`.
 const PURGE_BATCH: u64 = 1024;
 
-/// Slows openraft's internal tick by this factor. With the default settings it runs every 60 ms instead of every 20 ms,
-/// which is precise enough for election timeouts of 500 ms or more.
+/// Slows openraft's internal tick by up to this factor. With the default settings it runs every 60 ms instead of every
+/// 20 ms, which is precise enough for election timeouts of 500 ms or more.
 const TICK_SLOWDOWN_FACTOR: u64 = 3;
 
 impl ConsensusSettings {
@@ -60,8 +61,8 @@ impl ConsensusSettings {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let (heartbeat, election_max) = (ms(self.heartbeat), ms(self.election_max));
         // `watchers::send_heartbeats` sends the heartbeats, so openraft's heartbeat interval only paces its tick, which
-        // runs five times per interval. The tick only checks the election timeout, and a slower one wakes an idle node
-        // less often.
+        // runs about five times per interval. The tick only checks the election timeout, and a slower one wakes an idle
+        // node less often.
         let slowed_interval = heartbeat
             .saturating_mul(TICK_SLOWDOWN_FACTOR)
             .min(ms(self.election_min) * 3 / 5);

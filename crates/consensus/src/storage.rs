@@ -29,7 +29,7 @@ pub struct LoadedState {
 /// The durable copy of the state machine, which is written asynchronously after `apply`.
 ///
 /// Once the state is loaded, consensus treats an error as a disk failure and calls [`fail_stop`](crate::fail_stop). The
-/// exceptions are invalid data and a full disk while a snapshot is being received.
+/// exceptions are invalid data, a full disk and an unsupported feature level while a snapshot is being received.
 pub trait StateStore: Send + Sync + 'static {
     /// Loads the stored state at startup. Fails if the disk fails or the data is invalid.
     fn load(&self) -> io::Result<LoadedState>;
@@ -37,8 +37,8 @@ pub trait StateStore: Send + Sync + 'static {
     /// Records the `changes` of the entry at `applied`. Consensus calls this after every entry, in order, with
     /// `machine` at that entry. `membership` is set only for membership entries.
     ///
-    /// This must be fast: it only marks keys as dirty and keeps the new bodies. It fails if an earlier background write
-    /// has failed.
+    /// This must be fast, because the machine is locked meanwhile. The changes are written in the background. The call
+    /// fails if an earlier background write has failed.
     fn record(
         &self,
         applied: Position,
@@ -75,7 +75,7 @@ pub trait StateStore: Send + Sync + 'static {
         None
     }
 
-    /// Creates the destination for an incoming snapshot. Dropping it before it is finished deletes its files.
+    /// Creates the destination for an incoming snapshot. Dropping it before it is installed deletes its files.
     fn receive_snapshot(&self) -> io::Result<Box<dyn SnapshotReceiver>>;
 
     /// Replaces the state with a received snapshot, which also becomes the current snapshot (design 10.5). This stops
@@ -251,7 +251,9 @@ pub trait Snapshot: Send + Sync {
 /// Writes an incoming snapshot, one file after another. Its methods may block.
 ///
 /// An error of kind [`InvalidData`](io::ErrorKind::InvalidData) means that the sender's data is invalid, and
-/// [`StorageFull`](io::ErrorKind::StorageFull) that the snapshot does not fit. Any other I/O error is a disk failure.
+/// [`StorageFull`](io::ErrorKind::StorageFull) that the snapshot does not fit. An error that wraps an
+/// [`UnsupportedLevelError`](crate::UnsupportedLevelError) means that the snapshot needs a newer binary. Any other I/O
+/// error is a disk failure.
 pub trait SnapshotReceiver: Any + Send {
     /// Starts the next file. The implementation must validate its name, which comes from the network, and reject paths.
     fn begin_file(&mut self, file: &SnapshotFile) -> io::Result<()>;

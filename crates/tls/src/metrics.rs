@@ -28,7 +28,8 @@ pub struct PortMetrics {
     pub port: &'static str,
     /// The earliest expiry of a loaded certificate, in Unix seconds.
     pub certificate_expiry: i64,
-    /// Whether the files on disk are invalid, so that an earlier version is still in use.
+    /// Whether the files on disk have been invalid for longer than a short grace period. An earlier version is then
+    /// still in use.
     pub reload_failed: bool,
     /// The number of successful handshakes.
     pub succeeded: u64,
@@ -43,7 +44,7 @@ pub(crate) trait Expiring: Send + Sync + 'static {
 }
 
 impl PortMonitor {
-    /// Also logs an error if one of the certificates has already expired.
+    /// Creates the monitor, and logs an error if one of the certificates has already expired.
     pub(crate) fn new<T: Expiring>(
         port: &'static str,
         dir: &Path,

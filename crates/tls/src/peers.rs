@@ -75,10 +75,10 @@ impl fmt::Display for HandshakeError {
 
 impl PeerTls {
     /// Loads `tls.crt`, `tls.key` and `ca.crt` from `dir`, and reloads them when they change. Fails if a file or one of
-    /// the `names` is invalid.
+    /// the `allowed_names` is invalid.
     ///
-    /// If `names` is not empty, the other side's certificate must be valid for one of them. Otherwise, the connecting
-    /// side checks it against the dialed host, and the accepting side checks no name.
+    /// If `allowed_names` is not empty, the other side's certificate must be valid for one of them. Otherwise, the
+    /// connecting side checks it against the dialed host, and the accepting side checks no name.
     pub fn open(dir: PathBuf, allowed_names: &[String]) -> Result<Self, String> {
         let allowed_names = allowed_names
             .iter()

@@ -1,4 +1,4 @@
-//! One client connection: the task that reads its requests, and the outbox and buffer through which replies are written.
+//! One client connection: the task that reads its requests, and the outbox and buffer that write its replies.
 
 pub(crate) mod outbox;
 mod reader;

@@ -61,7 +61,7 @@ struct OutboxState {
     buffer: WriteBuffer,
     /// The number of submitted requests that have no reply yet.
     unanswered: usize,
-    /// An unanswered request, `list-tubes`, can have a reply of any size.
+    /// Set while `list-tubes`, whose reply can have any size, is unanswered.
     has_unbounded_reply: bool,
     /// The reader is waiting for `reader_wakeup`.
     reader_waits: bool,
@@ -155,8 +155,8 @@ impl Outbox {
         }
     }
 
-    /// Returns whether the watch list may grow. Unanswered commands can exceed the limit, but their number is bounded
-    /// too.
+    /// Returns whether the watch list may grow. A `watch` is counted only once it is answered, so the list can exceed
+    /// the limit by the length of the pipeline.
     pub(crate) fn may_watch(&self) -> bool {
         self.state.lock().watches.available() > 0
     }

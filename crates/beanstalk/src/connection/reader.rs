@@ -428,7 +428,7 @@ impl<S: SessionHandle> Reader<'_, S> {
         Ok(())
     }
 
-    /// Waits until the socket is readable. Fails if a large body is overdue while other connections are waiting for its
+    /// Waits until the socket is readable. Fails if a large body is overdue while other connections are waiting for a
     /// permit.
     async fn readable(&self) -> io::Result<()> {
         let Some(permit) = &self.large_body_permit else {

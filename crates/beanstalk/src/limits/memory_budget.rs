@@ -108,8 +108,9 @@ impl<D: Evictable> MemoryBudget<D> {
         self.state.lock().bytes > self.bytes_max / 2
     }
 
-    /// Returns whether evicted connections still use more than a quarter of the budget. Their tasks are scheduled after
-    /// all tasks that are ready to run, and each of those could fill a buffer first.
+    /// Returns whether evicted connections still use more than a quarter of the budget. Large reads then wait, because
+    /// the tasks that free this memory run after all tasks that are already scheduled, and each of those could fill a
+    /// buffer first.
     pub(crate) fn has_pending_evictions(&self) -> bool {
         self.state.lock().evicted_bytes > self.bytes_max / 4
     }

@@ -320,8 +320,8 @@ impl Consensus {
         self.0.raft.runtime_config().elect(allowed);
     }
 
-    /// Limits the bytes of entries that this node accepts from the leader until the next call. `u64::MAX` means
-    /// unlimited.
+    /// Limits the bytes of entries that this node accepts from the leader until the next call. The request that uses up
+    /// the quota is still accepted whole. `u64::MAX` means unlimited.
     ///
     /// With a quota of zero, the node still votes and answers heartbeats, but contributes to no commit. The other nodes
     /// continue if they form a majority (ADR 0009).
@@ -336,7 +336,7 @@ impl Consensus {
     }
 
     /// Records that this node's state machine is incorrect, although its log is intact (ADR 0005). The node no longer
-    /// campaigns, accepts leadership or sends snapshots. It still accepts entries and votes.
+    /// campaigns, accepts leadership or sends snapshots. It still votes and accepts entries.
     pub fn mark_state_diverged(&self) {
         self.0.state_diverged.store(true, Ordering::Relaxed);
         self.allow_campaign(false);

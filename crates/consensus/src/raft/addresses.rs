@@ -50,8 +50,8 @@ impl AddressBook {
 
     /// Records that the member `id` has announced `address`, and returns whether its address has changed.
     ///
-    /// An empty address is ignored. So is one that is recorded for another member, because two members cannot share an
-    /// address.
+    /// The announcement is ignored if `id` is not a member, or if the address is empty or is recorded for another
+    /// member, because two members cannot share an address.
     pub(crate) fn on_announced(&self, id: NodeId, address: &str) -> bool {
         let mut inner = self.0.lock();
         let Some(recorded) = inner.recorded.get(&id) else {

@@ -394,7 +394,7 @@ impl LoadedState {
 }
 
 /// Decodes a payload into entries for the machine: one for the leader commands, then one for the batches. Usually only
-/// one is needed. An empty payload yields an entry that only advances the time.
+/// one of the two is needed. An empty payload yields an entry that only advances the time.
 ///
 /// A command or batch that cannot be decoded is logged and skipped, identically on every node.
 fn decode_entries(position: Position, payload: Payload) -> Vec<trellis_queue::Entry> {

@@ -120,7 +120,7 @@ async fn a_dead_voter_is_replaced_in_one_change() {
 }
 
 /// A node that still counted the removed voter could form a majority with it, and commit entries that the other members
-/// never receive (faults E40 and E41).
+/// never receive.
 #[tokio::test(start_paused = true)]
 async fn a_removed_voter_stays_removed_after_all_nodes_restart() {
     let mut cluster = Cluster::with_nodes(3).await;
