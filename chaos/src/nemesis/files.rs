@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, node_name};
 
 /// The exit code of a node that must not use its data directory, for example because it is stale or belongs to a
 /// removed member.
-pub(super) const EXIT_FOREIGN_DIR: i32 = 76;
+pub(super) const EXIT_INCOMPATIBLE: i32 = 76;
 
 /// How long a node may take to learn from its peers that it must not participate, and to exit.
 pub(super) const REJECTION_TIMEOUT: Duration = Duration::from_secs(40);
@@ -51,15 +51,15 @@ fn copy_dir(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the node exits, and verifies that its exit code is [`EXIT_FOREIGN_DIR`].
+/// Waits until the node exits, and verifies that its exit code is [`EXIT_INCOMPATIBLE`].
 pub(super) fn wait_for_rejection(cluster: &mut Cluster, node: usize) -> Result<()> {
     cluster.node(node).wait_for_exit(REJECTION_TIMEOUT)?;
     cluster.record_event(node, NodeEvent::Killed);
     let code = cluster.node(node).exit_code();
-    if code != Some(EXIT_FOREIGN_DIR) {
+    if code != Some(EXIT_INCOMPATIBLE) {
         let log_tail = cluster.node(node).log_tail(10);
         bail!(
-            "{} exited with {code:?}, not {EXIT_FOREIGN_DIR}:\n{log_tail}",
+            "{} exited with {code:?}, not {EXIT_INCOMPATIBLE}:\n{log_tail}",
             node_name(node)
         );
     }

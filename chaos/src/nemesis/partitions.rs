@@ -27,9 +27,9 @@ pub(super) struct Partition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PartitionKind {
     /// The leader is cut off from its peers and its beanstalkd clients.
-    LeaderAlone,
+    IsolatedLeader,
     /// A follower is cut off from its peers and its beanstalkd clients.
-    FollowerAlone,
+    IsolatedFollower,
     /// The leader's packets arrive, but it receives none from its peers.
     DeafLeader,
     /// A follower receives packets, but its own do not reach its peers.
@@ -37,7 +37,7 @@ enum PartitionKind {
     /// The leader and one follower cannot reach each other, while the third node reaches both.
     Bridge,
     /// The leader is cut off from its peers, but keeps its clients.
-    LeadersPeers,
+    LeaderWithoutPeers,
     /// The leader is cut off from its beanstalkd clients, but keeps its peers.
     Clients,
 }
@@ -52,11 +52,11 @@ impl Partition {
     }
 
     pub(super) fn isolated_leader() -> Self {
-        Self::new(PartitionKind::LeaderAlone)
+        Self::new(PartitionKind::IsolatedLeader)
     }
 
     pub(super) fn isolated_follower() -> Self {
-        Self::new(PartitionKind::FollowerAlone)
+        Self::new(PartitionKind::IsolatedFollower)
     }
 
     pub(super) fn deaf_leader() -> Self {
@@ -72,7 +72,7 @@ impl Partition {
     }
 
     pub(super) fn leader_without_peers() -> Self {
-        Self::new(PartitionKind::LeadersPeers)
+        Self::new(PartitionKind::LeaderWithoutPeers)
     }
 
     pub(super) fn from_clients(seconds: u64) -> Self {
@@ -132,7 +132,7 @@ fn drop_rule(address: Ipv4Addr, matching: &[&str]) -> Vec<String> {
 impl Nemesis for Partition {
     fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
         let node = match self.kind {
-            PartitionKind::FollowerAlone | PartitionKind::MuteFollower => {
+            PartitionKind::IsolatedFollower | PartitionKind::MuteFollower => {
                 cluster.random_follower(random)?
             }
             _ => cluster.leader_or_any(random)?,
@@ -146,14 +146,14 @@ impl Nemesis for Partition {
         let others: Vec<_> = others.filter(|other| *other != node).collect();
         let mut nodes = vec![node];
         match self.kind {
-            PartitionKind::LeaderAlone
-            | PartitionKind::FollowerAlone
-            | PartitionKind::LeadersPeers => {
+            PartitionKind::IsolatedLeader
+            | PartitionKind::IsolatedFollower
+            | PartitionKind::LeaderWithoutPeers => {
                 for other in &others {
                     self.block_peer(cluster, node, *other)?;
                     self.block_peer(cluster, *other, node)?;
                 }
-                if self.kind != PartitionKind::LeadersPeers {
+                if self.kind != PartitionKind::LeaderWithoutPeers {
                     self.block_clients(cluster, node)?;
                 }
             }

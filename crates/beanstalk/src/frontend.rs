@@ -26,7 +26,7 @@ use crate::{
     connection::{self, Connection},
     context::FrontendContext,
     error_replies::ErrorReplies,
-    listener::{BindError, BoundSocket, Listen},
+    listener::{BindError, BoundSocket, ListenAddress},
     node_handle::NodeHandle,
     settings::FrontendSettings,
     socket::{Socket, Stream},
@@ -77,7 +77,7 @@ pub async fn serve_streams<B: NodeHandle>(
 /// The beanstalkd frontend. It binds its addresses when it is created, and accepts clients once [`Frontend::run`] is
 /// called.
 pub struct Frontend {
-    bound: BTreeMap<Listen, BoundSocket>,
+    bound: BTreeMap<ListenAddress, BoundSocket>,
     /// Sockets from a service manager. They keep listening, because they cannot be closed and bound again.
     inherited: Vec<BoundSocket>,
     context: Arc<FrontendContext>,
@@ -112,7 +112,7 @@ impl Frontend {
         })
     }
 
-    /// Sets the handshake pool for [`Listen::Tls`] addresses. Without one, those addresses refuse all connections.
+    /// Sets the handshake pool for [`ListenAddress::Tls`] addresses. Without one, those addresses refuse all connections.
     pub fn with_tls(self, tls: Option<HandshakePool>) -> Self {
         if let Some(tls) = tls {
             // If a pool is already set, it is kept.
@@ -122,7 +122,7 @@ impl Frontend {
     }
 
     /// Returns the addresses, including the ports that the system chose for port 0.
-    pub fn addresses(&self) -> Vec<Listen> {
+    pub fn addresses(&self) -> Vec<ListenAddress> {
         let inherited = self.inherited.iter().map(BoundSocket::listen);
         self.bound.keys().chain(inherited).cloned().collect()
     }
@@ -219,7 +219,7 @@ impl Frontend {
 /// Listens on an address, and retries until that succeeds. The address could be bound at startup, so a failure is
 /// probably temporary and must not leave the node unreachable.
 async fn listen_with_retry(
-    listen: &Listen,
+    listen: &ListenAddress,
     initial: Option<BoundSocket>,
     mode: Option<&fs::Permissions>,
 ) -> crate::listener::Listener {

@@ -25,7 +25,7 @@ mod stats;
 
 pub use error_replies::ErrorReplies;
 pub use frontend::{Frontend, serve_streams};
-pub use listener::{BindError, Listen};
+pub use listener::{BindError, ListenAddress};
 pub use node_handle::{NodeHandle, SessionHandle};
 pub use settings::FrontendSettings;
 pub use socket::{KeepAlive, Stream};

@@ -20,7 +20,7 @@ const BACKLOG: i32 = 1024;
 
 /// An address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Listen {
+pub enum ListenAddress {
     /// A TCP address. With port 0, the system chooses a port, which the frontend then keeps.
     Tcp(SocketAddr),
     /// A TCP address whose clients use TLS.
@@ -29,7 +29,7 @@ pub enum Listen {
     Unix(PathBuf),
 }
 
-impl fmt::Display for Listen {
+impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(address) => address.fmt(f),
@@ -44,13 +44,16 @@ impl fmt::Display for Listen {
 pub enum BindError {
     /// A system call failed for another reason than those below.
     #[error("cannot listen on {listen}: {source}")]
-    System { listen: Listen, source: io::Error },
+    System {
+        listen: ListenAddress,
+        source: io::Error,
+    },
     /// Another process is using the address.
     #[error("cannot listen on {0}: another process is using the address")]
-    InUse(Listen),
+    InUse(ListenAddress),
     /// The path of a Unix socket names another kind of file.
     #[error("cannot listen on {0}: the path exists and is not a socket; move or delete the file")]
-    NotASocket(Listen),
+    NotASocket(ListenAddress),
     /// The service manager passed something other than a listening socket.
     #[error("an inherited socket is not a listening socket")]
     NotListening,
@@ -59,7 +62,7 @@ pub enum BindError {
 /// A socket that is bound to its address, but from which the frontend does not accept connections yet.
 #[derive(Debug)]
 pub(crate) struct BoundSocket {
-    listen: Listen,
+    listen: ListenAddress,
     socket: socket2::Socket,
 }
 
@@ -74,7 +77,7 @@ pub(crate) enum Listener {
 
 impl BoundSocket {
     /// Binds the address without listening, so connections are still refused.
-    pub(crate) fn new(listen: &Listen) -> Result<Self, BindError> {
+    pub(crate) fn new(listen: &ListenAddress) -> Result<Self, BindError> {
         let bind_error = |source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse(listen.clone()),
             _ => BindError::System {
@@ -83,15 +86,15 @@ impl BoundSocket {
             },
         };
         match listen {
-            Listen::Tcp(address) | Listen::Tls(address) => {
+            ListenAddress::Tcp(address) | ListenAddress::Tls(address) => {
                 let (socket, address) = bind_tcp(*address).map_err(bind_error)?;
                 let listen = match listen {
-                    Listen::Tls(_) => Listen::Tls(address),
-                    _ => Listen::Tcp(address),
+                    ListenAddress::Tls(_) => ListenAddress::Tls(address),
+                    _ => ListenAddress::Tcp(address),
                 };
                 Ok(Self { listen, socket })
             }
-            Listen::Unix(path) => {
+            ListenAddress::Unix(path) => {
                 remove_stale(path, listen)?;
                 let socket = bind_unix(path).map_err(bind_error)?;
                 Ok(Self {
@@ -110,19 +113,19 @@ impl BoundSocket {
         }
         let address = socket.local_addr().map_err(|_| BindError::NotListening)?;
         let listen = match address.as_socket() {
-            Some(address) => Listen::Tcp(address),
-            None => Listen::Unix(address.as_pathname().unwrap_or(Path::new("")).to_owned()),
+            Some(address) => ListenAddress::Tcp(address),
+            None => ListenAddress::Unix(address.as_pathname().unwrap_or(Path::new("")).to_owned()),
         };
         Ok(Self { listen, socket })
     }
 
     /// Binds an address again after its listener was closed, and restores the file mode of a Unix socket.
     pub(crate) fn rebind(
-        listen: &Listen,
+        listen: &ListenAddress,
         mode: Option<&fs::Permissions>,
     ) -> Result<Self, BindError> {
         let bound = Self::new(listen)?;
-        if let (Listen::Unix(path), Some(mode)) = (listen, mode) {
+        if let (ListenAddress::Unix(path), Some(mode)) = (listen, mode) {
             fs::set_permissions(path, mode.clone()).map_err(|source| BindError::System {
                 listen: listen.clone(),
                 source,
@@ -132,15 +135,15 @@ impl BoundSocket {
     }
 
     /// Returns the address, including the port that the system chose.
-    pub(crate) fn listen(&self) -> &Listen {
+    pub(crate) fn listen(&self) -> &ListenAddress {
         &self.listen
     }
 
     /// Returns the file mode of a Unix socket.
     pub(crate) fn mode(&self) -> Option<fs::Permissions> {
         match &self.listen {
-            Listen::Tcp(_) | Listen::Tls(_) => None,
-            Listen::Unix(path) => Some(fs::metadata(path).ok()?.permissions()),
+            ListenAddress::Tcp(_) | ListenAddress::Tls(_) => None,
+            ListenAddress::Unix(path) => Some(fs::metadata(path).ok()?.permissions()),
         }
     }
 
@@ -148,13 +151,13 @@ impl BoundSocket {
     pub(crate) fn open(self) -> Result<Listener, BindError> {
         let Self { listen, socket } = self;
         let opened = socket.listen(BACKLOG).and_then(|()| match listen {
-            Listen::Tcp(_) => {
+            ListenAddress::Tcp(_) => {
                 TcpListener::from_std(StdTcpListener::from(socket)).map(Listener::Tcp)
             }
-            Listen::Tls(_) => {
+            ListenAddress::Tls(_) => {
                 TcpListener::from_std(StdTcpListener::from(socket)).map(Listener::Tls)
             }
-            Listen::Unix(_) => UnixListener::from_std(socket.into()).map(Listener::Unix),
+            ListenAddress::Unix(_) => UnixListener::from_std(socket.into()).map(Listener::Unix),
         });
         opened.map_err(|source| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse(listen.clone()),
@@ -207,7 +210,7 @@ fn bind_unix(path: &Path) -> io::Result<socket2::Socket> {
 }
 
 /// Removes a socket file on which no process is listening. The file is not removed at exit (protocol 8.1 and edge 134).
-fn remove_stale(path: &Path, listen: &Listen) -> Result<(), BindError> {
+fn remove_stale(path: &Path, listen: &ListenAddress) -> Result<(), BindError> {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return Ok(());
     };

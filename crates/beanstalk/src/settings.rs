@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use trellis_types::{AllowList, limits};
 
-use crate::{listener::Listen, socket::KeepAlive};
+use crate::{listener::ListenAddress, socket::KeepAlive};
 
 /// The settings of a [`Frontend`](crate::Frontend).
 #[derive(Clone, Debug)]
 pub struct FrontendSettings {
     /// The addresses to listen on.
-    pub listen: Vec<Listen>,
+    pub listen: Vec<ListenAddress>,
     /// The networks from which TCP clients may connect. Other connections are closed before any request is read.
     pub allow: AllowList,
     /// Networks whose connections must start with a PROXY header; empty for none. [`Self::allow`] then applies to the
@@ -41,7 +41,7 @@ pub struct FrontendSettings {
 
 impl FrontendSettings {
     /// Returns the default settings for these addresses.
-    pub fn new(listen: Vec<Listen>) -> Self {
+    pub fn new(listen: Vec<ListenAddress>) -> Self {
         Self {
             listen,
             allow: AllowList::default(),

@@ -5,7 +5,7 @@ use std::{fs, io};
 use serde_json::{Value, json};
 use trellis_testkit::{
     Client,
-    process::{SmallMachines, trellis_binary},
+    process::{ResourceLimitedCluster, trellis_binary},
     user::user_at,
     wait_until,
 };
@@ -19,7 +19,11 @@ const BATCH_JOBS: usize = 250;
 
 /// Puts a batch of jobs through `node`, each with `size` incompressible bytes. Returns the IDs of the accepted jobs, or
 /// an error if the connection fails.
-fn put_batch(machines: &SmallMachines, node: usize, size: usize) -> io::Result<Vec<JobId>> {
+fn put_batch(
+    machines: &ResourceLimitedCluster,
+    node: usize,
+    size: usize,
+) -> io::Result<Vec<JobId>> {
     let puts = (0..BATCH_JOBS).map(|_| {
         let mut body = vec![0; size];
         rand::fill(&mut body[..]);
@@ -41,7 +45,7 @@ fn put_batch(machines: &SmallMachines, node: usize, size: usize) -> io::Result<V
 
 /// Sends all requests on a new connection, and only then reads their replies.
 fn pipeline(
-    machines: &SmallMachines,
+    machines: &ResourceLimitedCluster,
     node: usize,
     requests: Vec<Request>,
 ) -> io::Result<Vec<Reply>> {
@@ -54,7 +58,11 @@ fn pipeline(
 
 /// Puts batches through the nodes in turn until a job is refused, and returns the IDs of the accepted jobs. Panics if
 /// it reaches `jobs_max` jobs without a refusal.
-fn fill_until_refused(machines: &mut SmallMachines, size: usize, jobs_max: usize) -> Vec<JobId> {
+fn fill_until_refused(
+    machines: &mut ResourceLimitedCluster,
+    size: usize,
+    jobs_max: usize,
+) -> Vec<JobId> {
     let mut jobs = Vec::new();
     for node in (0..3).cycle() {
         assert_all_running(machines);
@@ -78,7 +86,7 @@ fn fill_until_refused(machines: &mut SmallMachines, size: usize, jobs_max: usize
 }
 
 /// Puts jobs of 16 KiB until their bodies total at least `bytes`.
-fn fill_to(machines: &SmallMachines, bytes: usize) -> Vec<JobId> {
+fn fill_to(machines: &ResourceLimitedCluster, bytes: usize) -> Vec<JobId> {
     let mut jobs = Vec::new();
     while jobs.len() * 16 * 1024 < bytes {
         // Puts may be refused while the log occupies the free space, until the next snapshot lets it be purged.
@@ -92,7 +100,7 @@ fn fill_to(machines: &SmallMachines, bytes: usize) -> Vec<JobId> {
     jobs
 }
 
-fn delete(machines: &SmallMachines, node: usize, jobs: &[JobId]) {
+fn delete(machines: &ResourceLimitedCluster, node: usize, jobs: &[JobId]) {
     for jobs in jobs.chunks(1_000) {
         let deletes = jobs.iter().map(|job| Request::Delete(*job)).collect();
         let replies = pipeline(machines, node, deletes).unwrap_or_else(|error| {
@@ -107,14 +115,14 @@ fn delete(machines: &SmallMachines, node: usize, jobs: &[JobId]) {
 }
 
 /// Asserts that no node has exited.
-fn assert_all_running(machines: &mut SmallMachines) {
+fn assert_all_running(machines: &mut ResourceLimitedCluster) {
     for node in &mut machines.nodes.nodes {
         assert!(node.is_alive(), "{}", node.log_tail(20));
     }
 }
 
 /// Kills and restarts all nodes, deletes the jobs, and waits until puts are accepted again.
-fn restart_and_empty(machines: &mut SmallMachines, jobs: &[JobId]) {
+fn restart_and_empty(machines: &mut ResourceLimitedCluster, jobs: &[JobId]) {
     for node in 0..3 {
         machines.nodes.kill(node);
     }
@@ -128,7 +136,7 @@ fn restart_and_empty(machines: &mut SmallMachines, jobs: &[JobId]) {
 #[test]
 fn puts_are_refused_before_small_disks_are_full() {
     let binary = trellis_binary().expect("the binary was built");
-    let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
+    let mut machines = ResourceLimitedCluster::with_disks(&binary, [256; 3]).expect("machines");
     let jobs = fill_until_refused(&mut machines, 16 * 1024, 256 * MIB / (16 * 1024));
     assert!(jobs.len() * 16 * 1024 > 32 * MIB, "only {}", jobs.len());
     restart_and_empty(&mut machines, &jobs);
@@ -137,8 +145,8 @@ fn puts_are_refused_before_small_disks_are_full() {
 #[test]
 fn history_is_deleted_to_make_space_for_jobs() {
     let binary = trellis_binary().expect("the binary was built");
-    let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
-    let api = user_at(SmallMachines::api_address(&machines.nodes));
+    let mut machines = ResourceLimitedCluster::with_disks(&binary, [256; 3]).expect("machines");
+    let api = user_at(ResourceLimitedCluster::api_address(&machines.nodes));
     api.expect_ok("PUT", "/queues/default", json!({"history_s": 3_600}));
     let history =
         || api.expect_ok("GET", "/queues/default/search?id=1", Value::Null)["history"].take();
@@ -166,7 +174,7 @@ fn history_is_deleted_to_make_space_for_jobs() {
 #[test]
 fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     let binary = trellis_binary().expect("the binary was built");
-    let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
+    let mut machines = ResourceLimitedCluster::with_disks(&binary, [256; 3]).expect("machines");
     let jobs = fill_to(&machines, 136 * MIB);
     let leader = machines.nodes.leader();
     let stopped_node = (leader + 1) % 3;
@@ -216,7 +224,7 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
 #[test]
 fn puts_are_refused_before_memory_runs_out() {
     let binary = trellis_binary().expect("the binary was built");
-    let mut machines = SmallMachines::with_memory(&binary, 128).expect("machines");
+    let mut machines = ResourceLimitedCluster::with_memory(&binary, 128).expect("machines");
     let jobs = fill_until_refused(&mut machines, 1, 200_000);
     assert!(jobs.len() > 10_000, "only {}", jobs.len());
     restart_and_empty(&mut machines, &jobs);
@@ -225,7 +233,7 @@ fn puts_are_refused_before_memory_runs_out() {
 #[test]
 fn one_low_disk_does_not_stop_the_other_nodes() {
     let binary = trellis_binary().expect("the binary was built");
-    let machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
+    let machines = ResourceLimitedCluster::with_disks(&binary, [256; 3]).expect("machines");
     let filler = machines.nodes.data_dir(2).join("somebody-elses");
     fs::write(&filler, vec![1; 232 * MIB]).expect("enough disk space");
     wait_until("the node to be excluded", || {
@@ -249,7 +257,7 @@ fn one_low_disk_does_not_stop_the_other_nodes() {
 #[test]
 fn a_brief_shortage_of_disk_space_disconnects_no_client() {
     let binary = trellis_binary().expect("the binary was built");
-    let machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
+    let machines = ResourceLimitedCluster::with_disks(&binary, [256; 3]).expect("machines");
     for node in [(machines.nodes.leader() + 1) % 3, machines.nodes.leader()] {
         let wait_for_low_disks = |count| {
             wait_until("the disk status to change", || {
@@ -284,7 +292,8 @@ fn a_brief_shortage_of_disk_space_disconnects_no_client() {
 #[test]
 fn the_smallest_disk_rejoins_after_its_jobs_are_deleted() {
     let binary = trellis_binary().expect("the binary was built");
-    let mut machines = SmallMachines::with_disks(&binary, [1_024, 1_024, 256]).expect("machines");
+    let mut machines =
+        ResourceLimitedCluster::with_disks(&binary, [1_024, 1_024, 256]).expect("machines");
     let mut jobs = Vec::new();
     loop {
         let status = machines.nodes.status(2);

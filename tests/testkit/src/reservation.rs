@@ -13,11 +13,11 @@ use std::{
 /// The lock is an abstract Unix socket: like ports, it is scoped to the network namespace, and the kernel releases it
 /// when a test is killed.
 #[derive(Debug)]
-pub(crate) struct Reservation {
+pub(crate) struct ResourceLock {
     _socket: UnixDatagram,
 }
 
-impl Reservation {
+impl ResourceLock {
     /// Returns `None` if the name is already reserved, by this process or another.
     pub(crate) fn acquire(name: &str) -> io::Result<Option<Self>> {
         let address = SocketAddr::from_abstract_name(format!("trellis-testkit/{name}"))?;

@@ -17,7 +17,7 @@ use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
 };
-use trellis_beanstalk::{Frontend, FrontendSettings, Listen, NodeHandle, SessionHandle};
+use trellis_beanstalk::{Frontend, FrontendSettings, ListenAddress, NodeHandle, SessionHandle};
 use trellis_node::{
     CloseReason, OpenSessionError, ReplySink, ServingState, SessionReply, SessionRequest,
 };
@@ -84,18 +84,20 @@ impl Fixture {
 
     /// Starts a frontend for this node on a free port, and returns its address.
     pub(crate) async fn start(&self) -> std::net::SocketAddr {
-        let address = self.start_on(Listen::Tcp(([127, 0, 0, 1], 0).into())).await;
+        let address = self
+            .start_on(ListenAddress::Tcp(([127, 0, 0, 1], 0).into()))
+            .await;
         match address {
-            Listen::Tcp(address) => address,
+            ListenAddress::Tcp(address) => address,
             other => panic!("asked for TCP, got {other}"),
         }
     }
 
-    pub(crate) async fn start_on(&self, listen: Listen) -> Listen {
+    pub(crate) async fn start_on(&self, listen: ListenAddress) -> ListenAddress {
         self.start_with(FrontendSettings::new(vec![listen])).await
     }
 
-    pub(crate) async fn start_with(&self, settings: FrontendSettings) -> Listen {
+    pub(crate) async fn start_with(&self, settings: FrontendSettings) -> ListenAddress {
         let frontend = Frontend::bind(settings).expect("a free address");
         let address = frontend.addresses().remove(0);
         tokio::spawn(frontend.run(self.clone()));
@@ -111,10 +113,10 @@ impl Fixture {
         let settings = FrontendSettings {
             unsent_reply_bytes_max: reply_bytes,
             input_bytes_max: input_bytes,
-            ..FrontendSettings::new(vec![Listen::Tcp(([127, 0, 0, 1], 0).into())])
+            ..FrontendSettings::new(vec![ListenAddress::Tcp(([127, 0, 0, 1], 0).into())])
         };
         match self.start_with(settings).await {
-            Listen::Tcp(address) => address,
+            ListenAddress::Tcp(address) => address,
             other => panic!("asked for TCP, got {other}"),
         }
     }

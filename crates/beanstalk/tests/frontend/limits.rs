@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use tokio::{io::AsyncReadExt as _, net::TcpStream};
-use trellis_beanstalk::{FrontendSettings, Listen};
+use trellis_beanstalk::{FrontendSettings, ListenAddress};
 
 use crate::fixture::{self, Client, Fixture, until_true};
 
@@ -165,9 +165,9 @@ async fn clients_that_never_read_are_evicted_for_one_that_does() {
     let settings = FrontendSettings {
         unsent_reply_bytes_max: 1_000_000,
         stall_timeout: Duration::from_millis(500),
-        ..FrontendSettings::new(vec![Listen::Tcp(([127, 0, 0, 1], 0).into())])
+        ..FrontendSettings::new(vec![ListenAddress::Tcp(([127, 0, 0, 1], 0).into())])
     };
-    let Listen::Tcp(address) = fixture.start_with(settings).await else {
+    let ListenAddress::Tcp(address) = fixture.start_with(settings).await else {
         panic!("asked for TCP");
     };
     // The replies for each client exceed the kernel's buffers and the budget together.
@@ -257,9 +257,9 @@ async fn an_exhausted_pipeline_budget_shortens_pipelines_and_blocks_no_client() 
     fixture.defer_replies();
     let settings = FrontendSettings {
         pipelined_commands_max: 20,
-        ..FrontendSettings::new(vec![Listen::Tcp(([127, 0, 0, 1], 0).into())])
+        ..FrontendSettings::new(vec![ListenAddress::Tcp(([127, 0, 0, 1], 0).into())])
     };
-    let Listen::Tcp(address) = fixture.start_with(settings).await else {
+    let ListenAddress::Tcp(address) = fixture.start_with(settings).await else {
         panic!("asked for TCP");
     };
     let mut clients = Vec::new();
@@ -287,9 +287,9 @@ async fn long_watch_lists_stop_growing_at_the_limit_and_short_ones_do_not() {
     let fixture = Fixture::new();
     let settings = FrontendSettings {
         watches_max: 50,
-        ..FrontendSettings::new(vec![Listen::Tcp(([127, 0, 0, 1], 0).into())])
+        ..FrontendSettings::new(vec![ListenAddress::Tcp(([127, 0, 0, 1], 0).into())])
     };
-    let Listen::Tcp(address) = fixture.start_with(settings).await else {
+    let ListenAddress::Tcp(address) = fixture.start_with(settings).await else {
         panic!("asked for TCP");
     };
     for client in &mut [
@@ -310,9 +310,9 @@ async fn a_stalled_large_body_does_not_delay_small_ones() {
     let settings = FrontendSettings {
         body_bytes_max: 4_000_000,
         large_bodies_bytes_max: 4_000_000,
-        ..FrontendSettings::new(vec![Listen::Tcp(([127, 0, 0, 1], 0).into())])
+        ..FrontendSettings::new(vec![ListenAddress::Tcp(([127, 0, 0, 1], 0).into())])
     };
-    let Listen::Tcp(address) = fixture.start_with(settings).await else {
+    let ListenAddress::Tcp(address) = fixture.start_with(settings).await else {
         panic!("asked for TCP");
     };
     let mut first = fixture.connect_client(address).await;

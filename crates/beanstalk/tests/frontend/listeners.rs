@@ -4,7 +4,7 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, UnixStream},
 };
-use trellis_beanstalk::{Frontend, FrontendSettings, Listen};
+use trellis_beanstalk::{Frontend, FrontendSettings, ListenAddress};
 
 use crate::fixture::{self, Fixture, until_true};
 
@@ -47,8 +47,10 @@ async fn a_reopened_unix_socket_keeps_its_file_mode() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("b.sock");
-    let frontend =
-        Frontend::bind(FrontendSettings::new(vec![Listen::Unix(path.clone())])).expect("bound");
+    let frontend = Frontend::bind(FrontendSettings::new(vec![ListenAddress::Unix(
+        path.clone(),
+    )]))
+    .expect("bound");
     let mode = || Some(std::fs::metadata(&path).ok()?.permissions().mode() & 0o777);
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o762)).expect("ours");
     let fixture = Fixture::new();
@@ -79,7 +81,7 @@ async fn a_stale_unix_socket_is_replaced_and_another_file_is_not() {
     let path = dir.path().join("b.sock");
     drop(std::os::unix::net::UnixListener::bind(&path).expect("a socket that nobody serves"));
     let fixture = Fixture::new();
-    fixture.start_on(Listen::Unix(path.clone())).await;
+    fixture.start_on(ListenAddress::Unix(path.clone())).await;
     let mut ann = fixture::until("the frontend accepts connections", || async {
         UnixStream::connect(&path).await.ok()
     })
@@ -94,7 +96,7 @@ async fn a_stale_unix_socket_is_replaced_and_another_file_is_not() {
     assert_eq!(ann.read(&mut received).await.expect("an end"), 0);
 
     let refused = |path: std::path::PathBuf| {
-        let settings = FrontendSettings::new(vec![Listen::Unix(path)]);
+        let settings = FrontendSettings::new(vec![ListenAddress::Unix(path)]);
         Frontend::bind(settings)
             .err()
             .map(|error| error.to_string())

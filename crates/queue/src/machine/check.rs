@@ -27,7 +27,7 @@ impl Machine {
             (
                 "the reservations differ from the reserved jobs",
                 self.reservations == rebuilt.reservations
-                    && self.pull_workers == rebuilt.pull_workers,
+                    && self.reservation_workers == rebuilt.reservation_workers,
             ),
             (
                 "the undelivered reservations differ from those of the jobs",

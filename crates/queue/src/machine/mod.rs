@@ -57,7 +57,7 @@ pub struct Machine {
     reservations: BTreeMap<JobId, Reservation>,
     /// The workers of pulled messages, and of messages with an orphaned reservation. For other reservations, the
     /// session has the worker.
-    pull_workers: BTreeMap<JobId, Arc<WorkerInfo>>,
+    reservation_workers: BTreeMap<JobId, Arc<WorkerInfo>>,
     /// For each job, the number of its reservations that no client received. Few jobs have an entry.
     undelivered: BTreeMap<JobId, u32>,
     /// The lengths of the trailers (design 16.8). They are not part of `attributes`, because a move to a plain tube
@@ -130,7 +130,7 @@ impl Machine {
             meta,
             jobs: Jobs::default(),
             reservations: BTreeMap::new(),
-            pull_workers: BTreeMap::new(),
+            reservation_workers: BTreeMap::new(),
             undelivered: BTreeMap::new(),
             trailers: BTreeMap::new(),
             tubes: Tubes::default(),

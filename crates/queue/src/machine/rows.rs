@@ -77,7 +77,7 @@ impl Machine {
         let undelivered = self.undelivered.get(&job.id).copied().unwrap_or_default();
         Row::Job(JobRow {
             trailer_bytes: self.trailer_bytes(job.id),
-            worker: self.pull_workers.get(&job.id).cloned(),
+            worker: self.reservation_workers.get(&job.id).cloned(),
             ..job.row(self.state_of(job), undelivered)
         })
     }

@@ -28,7 +28,7 @@ pub(super) fn encoded_len(item: &BatchItem) -> usize {
         let command_bytes = command_len(&item.command);
         length.0 += key_len(field) + encoded_len_varint(command_bytes as u64) + command_bytes;
     }
-    length.uint(CLAIMS_FIELD, is_claim(item).into());
+    length.uint(IS_CLAIM_FIELD, is_claim(item).into());
     length.0
 }
 
@@ -39,11 +39,11 @@ pub(super) fn encode_into(item: &BatchItem, buffer: &mut BytesMut) {
         encode_varint(command_len(&item.command) as u64, buffer);
         write_fields(&item.command, buffer);
     }
-    buffer.uint(CLAIMS_FIELD, is_claim(item).into());
+    buffer.uint(IS_CLAIM_FIELD, is_claim(item).into());
 }
 
 /// The number of the protobuf field that marks a command as a claim.
-const CLAIMS_FIELD: u32 = 25;
+const IS_CLAIM_FIELD: u32 = 25;
 
 fn is_claim(item: &BatchItem) -> bool {
     matches!(item.command, Command::Claim(_))

@@ -122,7 +122,7 @@ impl Generation {
             },
         };
         generation.delete_orphaned_bodies()?;
-        generation.delete_segments_ahead_of_state()?;
+        generation.delete_history_ahead_of_state()?;
         Ok(generation)
     }
 
@@ -196,7 +196,7 @@ impl Generation {
                 None => batch.delete_cf(family, db_key),
             }
             if let (Key::HistorySegment(number), None) = (key, row) {
-                self.delete_segment(*number, &mut batch);
+                self.delete_history_segment(*number, &mut batch);
             }
         }
         for (job, body) in &window.bodies {

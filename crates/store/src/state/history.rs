@@ -76,7 +76,7 @@ impl Generation {
         }
     }
 
-    pub(super) fn delete_segment(&self, number: u64, batch: &mut WriteBatch) {
+    pub(super) fn delete_history_segment(&self, number: u64, batch: &mut WriteBatch) {
         if let Some(family) = self.db.cf_handle(HISTORY_CF) {
             let keys = history::segment_key_range(number);
             batch.delete_range_cf(&family, keys.start, keys.end);
@@ -85,7 +85,7 @@ impl Generation {
 
     /// Deletes the history segments that are newer than the stored state, because their records were flushed without
     /// their window. Replaying the log recreates those that are still needed.
-    pub(super) fn delete_segments_ahead_of_state(&self) -> io::Result<()> {
+    pub(super) fn delete_history_ahead_of_state(&self) -> io::Result<()> {
         let Some(family) = self.db.cf_handle(HISTORY_CF) else {
             return Ok(());
         };

@@ -62,7 +62,7 @@ async fn nothing_is_acknowledged_before_it_is_on_disk() {
 
 /// A node that forgets its vote could vote twice in one term.
 #[tokio::test]
-async fn a_vote_is_on_disk_before_it_is_given() {
+async fn a_vote_is_on_disk_before_it_is_granted() {
     let dir = TestDir::new();
     let mut store = dir.open();
     for term in 1..4 {
@@ -113,7 +113,7 @@ async fn appends_queued_during_a_sync_share_the_next_sync() {
 }
 
 #[tokio::test]
-async fn an_append_with_a_hole_is_refused_and_stops_the_node() {
+async fn an_append_with_a_gap_is_rejected_and_stops_the_node() {
     let dir = TestDir::new();
     let mut store = dir.open();
     append(&mut store.log, entries(0..3)).await.unwrap();
@@ -303,7 +303,7 @@ async fn a_failed_sync_stops_the_node_once_and_nothing_is_acknowledged_after_it(
 
 /// Fault 27: the kernel may have dropped the data that it could not write, so a successful retry would prove nothing.
 #[tokio::test]
-async fn a_write_that_failed_is_not_done_again() {
+async fn a_failed_write_is_not_retried() {
     let dir = TestDir::new();
     let (mut store, disk) = dir.open_faulty();
     append(&mut store.log, entries(0..1)).await.unwrap();

@@ -104,7 +104,7 @@ fn a_snapshot_installed_elsewhere_is_the_same_state() {
 
 /// Fault 35.
 #[test]
-fn a_snapshot_damaged_on_its_way_is_refused() {
+fn a_snapshot_damaged_in_transit_is_rejected() {
     let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
     let node = populated_replica(&source);
     let snapshot = node.snapshot();

@@ -386,7 +386,7 @@ fn a_flush_is_forced_when_a_restart_would_replay_too_much() {
 /// Design 10.1: RocksDB also flushes on its own when a memtable is full. If it flushed only that family, its rows would
 /// be ahead of the stored applied index.
 #[test]
-fn a_flush_nobody_asked_for_is_of_one_moment() {
+fn an_automatic_flush_is_atomic_across_column_families() {
     let dir = TestDir::with(|options| {
         window_per_entry(options);
         // This is the smallest size that RocksDB allows. The memtable for jobs fills long before the others.

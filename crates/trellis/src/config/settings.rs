@@ -7,7 +7,7 @@ mod security;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
-use trellis_beanstalk::Listen;
+use trellis_beanstalk::ListenAddress;
 use trellis_node::KeepReservations;
 use trellis_push::PushSettings;
 use trellis_types::limits;
@@ -30,7 +30,7 @@ pub(crate) struct Settings {
     pub name: String,
     pub data_dir: PathBuf,
     /// The listeners for beanstalkd clients. There is at least one.
-    pub listen: Vec<Listen>,
+    pub listen: Vec<ListenAddress>,
     /// The address on which this node listens for other nodes.
     pub peer_listen: SocketAddr,
     /// The `HOST:PORT` that this node advertises to other nodes.

@@ -30,7 +30,7 @@ use trellis_types::NodeId;
 const BUFFERED_CHUNKS_MAX: usize = 8;
 
 /// The nice increment of the backup thread, which gives priority to the threads that serve clients.
-const NICE: i32 = 10;
+const NICE_INCREMENT: i32 = 10;
 
 /// The file in the data directory with the time of the last backup. Its name starts with a dot, because earlier
 /// releases refuse a new data directory that contains an unknown file, unless it is hidden.
@@ -120,7 +120,7 @@ impl BackupSource {
         };
         let write = move || {
             // The backup proceeds even if the priority cannot be lowered.
-            let _ = rustix::process::nice(NICE);
+            let _ = rustix::process::nice(NICE_INCREMENT);
             let mut send_chunk = |chunk| {
                 let sent = sender.blocking_send(chunk);
                 sent.map_err(|_| io::Error::other("the client disconnected"))

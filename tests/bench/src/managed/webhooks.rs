@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The longest wait for an API response, for a single webhook, or for the first tenth of a backlog to drain.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before each message of the latency measurement, which lets the cluster become idle.
-const LONE_INTERVAL: Duration = Duration::from_millis(10);
+const IDLE_PAUSE: Duration = Duration::from_millis(10);
 
 /// A client of one node's HTTP API.
 pub(super) struct Api {
@@ -180,7 +180,7 @@ pub(super) fn drain_rate(
 
 /// Returns the median time from the start of a send until its webhook arrives, in microseconds. Messages are sent one
 /// at a time to an otherwise idle cluster.
-pub(super) fn lone_latency(
+pub(super) fn single_webhook_latency(
     api: &Api,
     body_bytes: usize,
     duration: Duration,
@@ -197,7 +197,7 @@ pub(super) fn lone_latency(
     });
     let message = send_body(&random_body(body_bytes), 1);
     let deliver = || -> anyhow::Result<f64> {
-        sleep(LONE_INTERVAL);
+        sleep(IDLE_PAUSE);
         let start = Instant::now();
         api.call("POST", "queues/lone/messages", &message)?;
         let arrival = arrivals

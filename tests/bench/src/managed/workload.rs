@@ -133,7 +133,9 @@ impl Workload {
                     duration,
                 )?
             }
-            Self::LoneWebhook => webhooks::lone_latency(&api()?, comparison.body_bytes, duration)?,
+            Self::LoneWebhook => {
+                webhooks::single_webhook_latency(&api()?, comparison.body_bytes, duration)?
+            }
             Self::LoneDelivery => {
                 let load = Load {
                     rate: Some(100.0),

@@ -27,7 +27,7 @@ pub(super) fn many_tubes(context: &ExperimentContext) -> anyhow::Result<Vec<Verd
     let lists: Vec<Vec<TubeName>> = (0..count)
         .collect::<Vec<_>>()
         .chunks(TUBES_PER_WORKER)
-        .map(|chunk| chunk.iter().map(|number| roam_tube(*number)).collect())
+        .map(|chunk| chunk.iter().map(|number| rotation_tube(*number)).collect())
         .collect::<anyhow::Result<_>>()?;
     let start = std::time::Instant::now();
     let all_workers = for_each_target(&cluster.targets(), |index, _| {
@@ -79,7 +79,7 @@ pub(super) fn many_tubes(context: &ExperimentContext) -> anyhow::Result<Vec<Verd
 }
 
 /// Returns the name that the load driver gives to this tube of `--rotate-tubes`.
-fn roam_tube(number: usize) -> anyhow::Result<TubeName> {
+fn rotation_tube(number: usize) -> anyhow::Result<TubeName> {
     Ok(TubeName::parse(format!("roam-{number}").as_bytes())?)
 }
 

@@ -177,7 +177,7 @@ fn check_reserve_timeouts(run: &Run) -> Option<Finding> {
             None => "a reserve without a timeout timed out".to_owned(),
             // A draining node ends the reserve of a client that holds a job within a second, so that the client can
             // settle the job (docs/COMPAT.md).
-            Some(_) if run.is_during_drain(op) => return None,
+            Some(_) if run.is_during_node_drain(op) => return None,
             Some(timeout) if waited.saturating_add(early) < timeout.as_ms() * MILLI => {
                 format!(
                     "a reserve with a timeout of {} s timed out after {:.3} s",

@@ -258,7 +258,7 @@ pub struct FinalState {
     /// The jobs that exist, except in managed queues.
     pub jobs: Vec<FinalJob>,
     /// The tubes that exist, except managed queues.
-    pub tubes: Vec<TubeCounts>,
+    pub tubes: Vec<FinalTube>,
     /// The `total-jobs` counter of the whole cluster.
     pub total_jobs: Option<u64>,
 }
@@ -267,7 +267,7 @@ pub struct FinalState {
 pub type FinalJob = JobStats;
 
 /// The statistics of a tube in a final state.
-pub type TubeCounts = TubeStats;
+pub type FinalTube = TubeStats;
 
 impl Header {
     /// Returns a header with time bounds that suit a test of real processes.
@@ -317,7 +317,7 @@ impl FinalState {
         last.any(|last| last.group() == job.group() && job <= last)
     }
 
-    pub fn tube(&self, name: &TubeName) -> Option<&TubeCounts> {
+    pub fn tube(&self, name: &TubeName) -> Option<&FinalTube> {
         self.tubes.iter().find(|tube| tube.tube == *name)
     }
 }

@@ -136,7 +136,7 @@ impl Run {
     /// to a poll (a timeout of zero), or to a reserve across groups, which polls again before it times out. During a
     /// drain the reply proves nothing, because a draining node delivers no jobs.
     pub fn timeout_proves_empty(&self, op: &Operation) -> bool {
-        if self.is_during_drain(op) {
+        if self.is_during_node_drain(op) {
             return false;
         }
         let is_poll = matches!(
@@ -155,7 +155,7 @@ impl Run {
     }
 
     /// Whether one of the [`DRAIN_FAULTS`] was active on any node during this operation.
-    pub(crate) fn is_during_drain(&self, op: &Operation) -> bool {
+    pub(crate) fn is_during_node_drain(&self, op: &Operation) -> bool {
         self.had_fault(&DRAIN_FAULTS, op.invoked_at, op.completed_at)
     }
 

@@ -23,7 +23,7 @@ const FINISH_MAX: Duration = Duration::from_secs(45);
 
 /// A job that is put later than this after a failure cannot have been on its way to a worker of the failed node: the
 /// delivery lease (750 ms) and the suspension (1.5 s) have passed.
-const IN_TRANSIT: Duration = Duration::from_secs(2);
+const IN_TRANSIT_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
@@ -61,16 +61,16 @@ fn check(event: Event, workers: usize, job_seconds: u64) {
                 follower
             };
             nodes.kill(node);
-            thread::sleep(IN_TRANSIT);
+            thread::sleep(IN_TRANSIT_TIME_MAX);
             let in_transit = programs.report();
             nodes.start_node(node);
             in_transit
         }
         Event::FrozenFollower => {
             nodes.signal(follower, Signal::STOP);
-            thread::sleep(IN_TRANSIT);
+            thread::sleep(IN_TRANSIT_TIME_MAX);
             let in_transit = programs.report();
-            thread::sleep(Duration::from_secs(20) - IN_TRANSIT);
+            thread::sleep(Duration::from_secs(20) - IN_TRANSIT_TIME_MAX);
             nodes.signal(follower, Signal::CONT);
             in_transit
         }

@@ -24,7 +24,7 @@ use std::{
     },
 };
 
-use crate::{process::LaunchConfig, reservation::Reservation};
+use crate::{process::LaunchConfig, reservation::ResourceLock};
 
 /// The client port of every node. The peer and admin ports are the next two.
 const PORT: u16 = 11_300;
@@ -46,7 +46,7 @@ pub struct Network {
     prefix: String,
     /// The third byte of all addresses: the `x` in `10.231.x.0/24`.
     subnet: u8,
-    _reservation: Reservation,
+    _reservation: ResourceLock,
     hosts: Mutex<Vec<u8>>,
 }
 
@@ -207,11 +207,11 @@ fn ip(args: &[&str]) -> io::Result<String> {
 }
 
 /// Reserves a subnet that no interface of this machine uses.
-fn reserve_subnet(pid: u32) -> io::Result<(u8, Reservation)> {
+fn reserve_subnet(pid: u32) -> io::Result<(u8, ResourceLock)> {
     let addresses = ip(&["-o", "-4", "addr", "show"])?;
     for subnet in (0..250).map(|step| ((pid + step) % 250) as u8) {
         if !addresses.contains(&format!("10.231.{subnet}."))
-            && let Some(reservation) = Reservation::acquire(&format!("subnet/{subnet}"))?
+            && let Some(reservation) = ResourceLock::acquire(&format!("subnet/{subnet}"))?
         {
             return Ok((subnet, reservation));
         }

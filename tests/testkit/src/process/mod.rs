@@ -16,7 +16,7 @@ pub use node::{LaunchConfig, NodeProcess};
 pub use nodes::Nodes;
 pub use port::{free_base_port, free_port};
 pub use server::{Server, ServerCommand};
-pub use small_machines::SmallMachines;
+pub use small_machines::ResourceLimitedCluster;
 
 /// Returns a command that inherits no `TRELLIS_*` environment variables. The server reads those as settings, but some
 /// are meant for the tests.

@@ -1,7 +1,7 @@
 //! Allocates loopback ports that do not collide between concurrent test processes.
 //!
 //! A server binds its port some time after the test has chosen it, and again after a restart. Each block of ports is
-//! therefore protected by a [`Reservation`], which other test processes respect even while nothing listens on the
+//! therefore protected by a [`ResourceLock`], which other test processes respect even while nothing listens on the
 //! ports.
 
 use std::{
@@ -12,7 +12,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use crate::reservation::Reservation;
+use crate::reservation::ResourceLock;
 
 /// The ports lie below the kernel's default ephemeral range, so that no outgoing connection takes one before the server
 /// binds it.
@@ -43,7 +43,7 @@ pub(super) fn free_base_port_for(nodes: u16) -> io::Result<u16> {
 }
 
 fn reserve_blocks(blocks: u16) -> io::Result<u16> {
-    static RESERVED: Mutex<VecDeque<(u16, Vec<Reservation>)>> = Mutex::new(VecDeque::new());
+    static RESERVED: Mutex<VecDeque<(u16, Vec<ResourceLock>)>> = Mutex::new(VecDeque::new());
     let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     let count = (LAST_PORT - FIRST_PORT) / BLOCK_SIZE;
     // Starting at the pid makes it unlikely that a test reuses the ports of one that has just ended.
@@ -66,12 +66,12 @@ fn reserve_blocks(blocks: u16) -> io::Result<u16> {
 }
 
 /// Returns `None` if one of the ports is reserved or in use.
-fn try_reserve(base: u16, blocks: u16) -> io::Result<Option<Vec<Reservation>>> {
+fn try_reserve(base: u16, blocks: u16) -> io::Result<Option<Vec<ResourceLock>>> {
     let mut ports = base..base + blocks * BLOCK_SIZE;
     let reservations: Option<Vec<_>> = ports
         .clone()
         .step_by(BLOCK_SIZE.into())
-        .map(|first| Reservation::acquire(&format!("ports/{first}")))
+        .map(|first| ResourceLock::acquire(&format!("ports/{first}")))
         .collect::<io::Result<_>>()?;
     // Probe only after reserving: a probe would make the bind of another test's server fail.
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();

@@ -16,14 +16,14 @@ const CGROUP_V2_ROOT: &str = "/sys/fs/cgroup";
 
 /// Three nodes, each with a limit on its disk size or its memory. Requires root. Dropping it removes the processes,
 /// mounts and cgroups.
-pub struct SmallMachines {
+pub struct ResourceLimitedCluster {
     /// The nodes. With a disk limit, each data directory is a separate tmpfs mount.
     pub nodes: Nodes,
     disks: Vec<PathBuf>,
     cgroups: Vec<PathBuf>,
 }
 
-impl SmallMachines {
+impl ResourceLimitedCluster {
     /// Starts a cluster whose data directories have these sizes in MiB.
     pub fn with_disks(binary: &Path, mib: [u32; 3]) -> io::Result<Self> {
         let mut machines = Self::prepare(binary);
@@ -91,7 +91,7 @@ impl SmallMachines {
     }
 }
 
-impl Drop for SmallMachines {
+impl Drop for ResourceLimitedCluster {
     fn drop(&mut self) {
         for node in &mut self.nodes.nodes {
             // The process may have exited already.

@@ -48,7 +48,8 @@ fn contains_whole(code: &str, pattern: &str) -> bool {
 mod tests {
     use super::*;
 
-    const VIOLATIONS: &str = "queue::Command::Send(send);\nuse queue::{ManagedReply};\nmembers.routing();";
+    const VIOLATIONS: &str =
+        "queue::Command::Send(send);\nuse queue::{ManagedReply};\nmembers.routing();";
 
     fn lines(path: &str, text: &str) -> Vec<usize> {
         let findings = check(&Tree::from_files(&[(path, text)]));

@@ -55,12 +55,12 @@ impl Machine {
             worker.filter(|_| self.at_level_3() && self.has_memory_for_pull_worker())
         {
             self.account_memory(0, PULL_WORKER_BYTES);
-            self.pull_workers.insert(job, worker.clone());
+            self.reservation_workers.insert(job, worker.clone());
         }
     }
 
     pub(super) fn clear_pull_worker(&mut self, job: JobId) {
-        if self.pull_workers.remove(&job).is_some() {
+        if self.reservation_workers.remove(&job).is_some() {
             self.account_memory(PULL_WORKER_BYTES, 0);
         }
     }

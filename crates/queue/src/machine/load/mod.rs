@@ -108,7 +108,7 @@ impl Loader {
         if let Some(reservation) = Reservation::from_state(row.state) {
             self.machine.reservations.insert(row.id, reservation);
             let pull_worker = row.worker.clone().map(|worker| (row.id, worker));
-            self.machine.pull_workers.extend(pull_worker);
+            self.machine.reservation_workers.extend(pull_worker);
         }
         ensure(row.undelivered <= row.reserves, || {
             format!(

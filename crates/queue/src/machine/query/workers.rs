@@ -21,7 +21,7 @@ impl Machine {
                 .worker
                 .as_ref()
         };
-        self.pull_workers.get(&job).or_else(session_worker)
+        self.reservation_workers.get(&job).or_else(session_worker)
     }
 
     /// Returns the sessions with an ID of at least `from` that have reservations, are blocked, or have identified their

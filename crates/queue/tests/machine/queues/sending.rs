@@ -64,7 +64,7 @@ fn the_dedup_mode_determines_how_long_a_duplicate_is_ignored() {
 }
 
 #[test]
-fn a_message_that_died_or_was_deleted_may_be_sent_again() {
+fn a_rejected_or_deleted_message_may_be_sent_again() {
     let (mut fixture, client) = setup();
     fixture.configure_queue(client, "mail", two_retries());
     let first = fixture.send_message(client, "mail", with_dedup(1, DedupMode::Window));

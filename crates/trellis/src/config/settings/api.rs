@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use trellis_beanstalk::Listen;
+use trellis_beanstalk::ListenAddress;
 use trellis_http::AdfSettings;
 use trellis_service::TokenPolicy;
 use trellis_sqs::SqsSettings;
@@ -31,7 +31,7 @@ impl ApiPortSettings {
     /// Returns `None` if the API is off, or if its default address overlaps with `listen` or `others`.
     pub(super) fn check(
         config: &Config,
-        listen: &[Listen],
+        listen: &[ListenAddress],
         others: [SocketAddr; 2],
     ) -> Result<Option<Self>, ConfigError> {
         if config.api_listen == "off" {
@@ -142,7 +142,7 @@ impl AdfPortSettings {
     /// Returns `None` if the port is off. Its address must not overlap with `listen` or `others`.
     pub(super) fn check(
         config: &Config,
-        listen: &[Listen],
+        listen: &[ListenAddress],
         others: impl IntoIterator<Item = SocketAddr>,
     ) -> Result<Option<Self>, ConfigError> {
         if config.adf_listen == "off" {
@@ -172,9 +172,9 @@ impl AdfPortSettings {
     }
 }
 
-fn client_addresses(listen: &[Listen]) -> impl Iterator<Item = SocketAddr> {
+fn client_addresses(listen: &[ListenAddress]) -> impl Iterator<Item = SocketAddr> {
     listen.iter().filter_map(|listen| match listen {
-        Listen::Tcp(address) | Listen::Tls(address) => Some(*address),
-        Listen::Unix(_) => None,
+        ListenAddress::Tcp(address) | ListenAddress::Tls(address) => Some(*address),
+        ListenAddress::Unix(_) => None,
     })
 }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use trellis_beanstalk::Listen;
+use trellis_beanstalk::ListenAddress;
 
 use crate::config::ConfigError;
 
@@ -20,12 +20,12 @@ pub(super) fn overlaps(first: SocketAddr, second: SocketAddr) -> bool {
 
 /// Checks that the client, peer and admin listeners do not overlap with each other.
 pub(super) fn check_distinct(
-    listen: &[Listen],
+    listen: &[ListenAddress],
     peers: SocketAddr,
     admin: SocketAddr,
 ) -> Result<(), ConfigError> {
     for clients in listen {
-        let (Listen::Tcp(clients) | Listen::Tls(clients)) = *clients else {
+        let (ListenAddress::Tcp(clients) | ListenAddress::Tls(clients)) = *clients else {
             continue;
         };
         for (key, other) in [("peer_listen", peers), ("admin_listen", admin)] {
@@ -231,12 +231,12 @@ pub(super) fn resolve_address(key: &str, text: &str) -> Result<SocketAddr, Confi
 
 /// Parses one entry of `listen`: beanstalkd's `ADDR` or `unix:PATH`, or `ADDR:PORT` or `tls:ADDR:PORT`. A host name
 /// yields a listener for each of its addresses.
-pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<Listen>, ConfigError> {
+pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<ListenAddress>, ConfigError> {
     if let Some(address) = text.strip_prefix("tls:") {
         // A TLS listener needs an explicit port, because the default one is for plaintext clients.
         let resolved = address
             .to_socket_addrs()
-            .map(|resolved| resolved.map(Listen::Tls).collect::<Vec<_>>());
+            .map(|resolved| resolved.map(ListenAddress::Tls).collect::<Vec<_>>());
         let resolved = resolved.ok().filter(|resolved| !resolved.is_empty());
         let expected = "tls:ADDR:PORT, for example tls:0.0.0.0:11304";
         return resolved.ok_or_else(|| ConfigError::new("listen", quoted(text), expected));
@@ -244,7 +244,7 @@ pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<Listen>, ConfigE
     if let Some(path) = text.strip_prefix("unix:") {
         // The path in the kernel's `sockaddr_un` holds 107 bytes and a NUL.
         return if (1..=107).contains(&path.len()) {
-            Ok(vec![Listen::Unix(PathBuf::from(path))])
+            Ok(vec![ListenAddress::Unix(PathBuf::from(path))])
         } else {
             Err(ConfigError::new(
                 "listen",
@@ -254,13 +254,13 @@ pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<Listen>, ConfigE
         };
     }
     if let Ok(ip) = text.parse() {
-        return Ok(vec![Listen::Tcp(SocketAddr::new(ip, port))]);
+        return Ok(vec![ListenAddress::Tcp(SocketAddr::new(ip, port))]);
     }
     let resolved = match text.rsplit_once(':') {
         Some(_) => text.to_socket_addrs(),
         None => (text, port).to_socket_addrs(),
     };
-    match resolved.map(|addresses| addresses.map(Listen::Tcp).collect::<Vec<_>>()) {
+    match resolved.map(|addresses| addresses.map(ListenAddress::Tcp).collect::<Vec<_>>()) {
         Ok(addresses) if !addresses.is_empty() => Ok(addresses),
         _ => Err(ConfigError::new(
             "listen",

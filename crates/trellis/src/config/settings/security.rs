@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use trellis_beanstalk::Listen;
+use trellis_beanstalk::ListenAddress;
 use trellis_service::TokenPolicy;
 use trellis_tls::{ClientCertificates, TlsMode};
 use trellis_types::{AllowList, Network, limits};
@@ -49,7 +49,7 @@ pub(crate) struct PeerTlsSettings {
 }
 
 impl SecuritySettings {
-    pub(super) fn check(config: &Config, listen: &[Listen]) -> Result<Self, ConfigError> {
+    pub(super) fn check(config: &Config, listen: &[ListenAddress]) -> Result<Self, ConfigError> {
         let admin_token_policy = match config.admin_auth.as_str() {
             "none" => TokenPolicy::Nobody,
             "remote" => TokenPolicy::Remote,
@@ -86,7 +86,10 @@ impl SecuritySettings {
                 ));
             }
         };
-        let client_tls = match listen.iter().any(|listen| matches!(listen, Listen::Tls(_))) {
+        let client_tls = match listen
+            .iter()
+            .any(|listen| matches!(listen, ListenAddress::Tls(_)))
+        {
             true => Some((
                 required_dir("tls_dir", &config.tls_dir)?,
                 client_certificates,

@@ -21,7 +21,7 @@ fn the_default_is_a_single_node_cluster_on_loopback() {
     let settings = check(|_| ()).expect("the defaults are valid");
     assert_eq!(
         settings.listen,
-        [Listen::Tcp(([127, 0, 0, 1], 11300).into())]
+        [ListenAddress::Tcp(([127, 0, 0, 1], 11300).into())]
     );
     let members: Vec<_> = settings.initial_members.into_iter().collect();
     assert_eq!(
@@ -42,15 +42,19 @@ fn listen_accepts_beanstalkd_syntax() {
     };
     assert_eq!(
         listen("::"),
-        Ok(vec![Listen::Tcp("[::]:5".parse().expect("an address"))])
+        Ok(vec![ListenAddress::Tcp(
+            "[::]:5".parse().expect("an address")
+        )])
     );
     assert_eq!(
         listen("0.0.0.0:7"),
-        Ok(vec![Listen::Tcp("0.0.0.0:7".parse().expect("an address"))])
+        Ok(vec![ListenAddress::Tcp(
+            "0.0.0.0:7".parse().expect("an address")
+        )])
     );
     assert_eq!(
         listen("unix:/run/b.sock"),
-        Ok(vec![Listen::Unix("/run/b.sock".into())])
+        Ok(vec![ListenAddress::Unix("/run/b.sock".into())])
     );
     assert_eq!(
         listen("unix:"),
@@ -324,7 +328,7 @@ fn incomplete_security_settings_are_rejected() {
     });
     let settings = settings.expect("valid settings");
     let tls = ([127, 0, 0, 1], 11304).into();
-    assert_eq!(settings.listen, [Listen::Tls(tls)]);
+    assert_eq!(settings.listen, [ListenAddress::Tls(tls)]);
     let admin = settings.security.admin_tls;
     assert_eq!(admin, Some(("/etc/tls".into(), true)));
 }

@@ -14,7 +14,7 @@ use crate::{
 /// a worker.
 const CLIENT_FAULTS: [u32; 2] = [16, 19];
 /// A delivery that a client fault delayed can still begin this long after the fault has ended.
-const CLIENT_RECOVERY: Nanos = 5 * SECOND;
+const CLIENT_RECOVERY_TIME: Nanos = 5 * SECOND;
 /// The maximum time from a delivery until the cluster has counted its timeout.
 const TIMEOUT_DETECTION_MAX: Nanos = (LONG_TIMEOUT_S as u64 + 4) * SECOND;
 /// The maximum time by which a webhook receiver and a node may disagree about the order of responses.
@@ -105,7 +105,7 @@ fn failures_max(
     let until = message.done_at().map_or(as_of, |done| done.min(as_of));
     if trace.run.had_fault(
         &CLIENT_FAULTS,
-        message.send_started_at.saturating_sub(CLIENT_RECOVERY),
+        message.send_started_at.saturating_sub(CLIENT_RECOVERY_TIME),
         until,
     ) {
         return u32::MAX.into();

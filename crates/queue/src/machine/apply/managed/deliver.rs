@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Below feature level 4, a pull's deduplication record expires this long after the latest deadline of its leases.
-const REPLAY_MS: u64 = 60_000;
+const PULL_DEDUP_GRACE_MS: u64 = 60_000;
 
 impl Machine {
     /// Delivers ready messages, or blocks the session until there are some.
@@ -247,7 +247,7 @@ impl Machine {
                 fingerprint,
                 expires_at: match self.at_level_4() {
                     true => self.meta.now.after_ms(limits::IDEMPOTENCY_WINDOW_MS),
-                    false => last_deadline.after_ms(REPLAY_MS),
+                    false => last_deadline.after_ms(PULL_DEDUP_GRACE_MS),
                 },
                 messages,
                 waiter: None,

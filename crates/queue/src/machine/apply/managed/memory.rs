@@ -143,7 +143,7 @@ impl Machine {
             )
             .chain(documents)
             .chain(self.trailers.values().map(|_| TRAILER_BYTES))
-            .chain(self.pull_workers.values().map(|_| PULL_WORKER_BYTES))
+            .chain(self.reservation_workers.values().map(|_| PULL_WORKER_BYTES))
             .fold(0, u64::saturating_add);
     }
 }
