@@ -468,8 +468,15 @@ impl ClusterContext {
             self.update_identity(IdentityChange::Bind(cluster)).await?;
             info!(%cluster, "bound to a cluster");
         }
+        let is_new = self.cluster() != Some(cluster);
         self.peer_identity().set_cluster(cluster);
-        self.bound_or_invited.notify_one();
+        // Every bootstrap round binds again, so an unconditional wakeup would cancel the backoff after a refusal.
+        if is_new {
+            self.bound_or_invited.notify_one();
+        }
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -64,7 +64,7 @@ mod peer_client;
 mod settings;
 mod startup;
 mod storage;
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod timeouts;
 mod upgrade;
