@@ -1,6 +1,9 @@
 //! Tracks requests for a higher feature level, and how long all members have supported it.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 use trellis_consensus::time;
@@ -13,8 +16,9 @@ pub(super) const AUTO_FINISH_DELAY: Duration = Duration::from_secs(24 * 60 * 60)
 /// restore the elapsed time.
 #[derive(Debug, Default)]
 pub(crate) struct UpgradeTracker {
-    /// The level that a caller on this node has requested, and when the request expires.
-    request: Mutex<Option<(u32, Instant)>>,
+    /// The levels that callers on this node have requested. Each has its own expiry, because raising the level cannot
+    /// be undone and must not follow from a request that has already failed.
+    requests: Mutex<BTreeMap<u32, Instant>>,
     /// The level above the cluster's that all members support, and since when they have.
     supported: Mutex<Option<(u32, Instant)>>,
 }
@@ -22,17 +26,16 @@ pub(crate) struct UpgradeTracker {
 impl UpgradeTracker {
     pub(super) fn request_level(&self, level: u32, timeout: Duration) {
         let until = time::now() + timeout;
-        let mut request = self.request.lock();
-        let (previous_level, previous_until) = request.unwrap_or((level, until));
-        *request = Some((level.max(previous_level), until.max(previous_until)));
+        let mut requests = self.requests.lock();
+        let expiry = requests.entry(level).or_insert(until);
+        *expiry = until.max(*expiry);
     }
 
-    /// The level that a caller on this node is waiting for, or 0 if no request is current.
+    /// The highest level that a caller on this node is waiting for, or 0 if no request is current.
     pub(crate) fn requested_level(&self) -> u32 {
-        let request = *self.request.lock();
-        request
-            .filter(|(_, until)| *until > time::now())
-            .map_or(0, |(level, _)| level)
+        let requests = self.requests.lock();
+        let highest = requests.iter().rfind(|(_, until)| **until > time::now());
+        highest.map_or(0, |(level, _)| *level)
     }
 
     /// Records that `common` is the highest level that all members support. `None` means that a member has not
@@ -134,5 +137,18 @@ mod tests {
         assert_eq!(upgrade.requested_level(), 2);
         advance(CHANGE_TIMEOUT).await;
         assert_eq!(upgrade.requested_level(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_neither_extends_nor_revives_one_for_a_higher_level() {
+        let upgrade = UpgradeTracker::default();
+        upgrade.request_level(3, 2 * HOUR);
+        advance(HOUR).await;
+        upgrade.request_level(2, 2 * HOUR);
+        assert_eq!(upgrade.requested_level(), 3);
+        advance(HOUR).await;
+        assert_eq!(upgrade.requested_level(), 2);
+        upgrade.request_level(2, 2 * HOUR);
+        assert_eq!(upgrade.requested_level(), 2);
     }
 }
