@@ -2,7 +2,7 @@
 //!
 //! Lock order: `bind_lock` and `change_lock` are held across awaits, and are taken before any other lock, but never
 //! together. The remaining locks are held briefly. Among them, `stage` precedes `stage_logged_at`, and `divergence`
-//! precedes the lock of the recent digests.
+//! precedes the lock of the recent digests. `unresolved_divergence` precedes the data plane's locks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -321,9 +321,7 @@ impl ClusterContext {
         if let Some(consensus) = self.consensus.get() {
             consensus.mark_state_diverged();
         }
-        if let Some(data_plane) = self.data_plane.get() {
-            data_plane.block_clients(Some(QUARANTINED));
-        }
+        self.update_client_block();
     }
 
     /// Records or clears an unresolved divergence, and then updates whether clients are blocked.
@@ -354,18 +352,30 @@ impl ClusterContext {
         if resolved {
             info!("the state matches the other replicas again, or a majority has confirmed it");
         }
+        drop(divergence);
+        self.update_client_block();
+    }
+
+    /// Blocks clients for the most serious reason that applies, or lifts the block if none does.
+    pub(crate) fn update_client_block(&self) {
+        let Some(data_plane) = self.data_plane.get() else {
+            return;
+        };
+        // Several tasks call this. The lock is held to the end, so that an older decision cannot overwrite a newer one.
+        let divergence = self.unresolved_divergence.lock();
         let grace_expired = divergence.as_ref().is_some_and(|(since, _)| {
             time::now().saturating_duration_since(*since) >= DIVERGENCE_GRACE
         });
-        let should_close = grace_expired && self.role().leader_term().is_none();
-        drop(divergence);
-        if let Some(data_plane) = self.data_plane.get()
-            && !self.close_if_expected_elsewhere()
-        {
-            let excluded = self.excluded.load(Ordering::Relaxed);
-            let low_disk = excluded.then_some(LOW_DISK);
-            data_plane.block_clients(should_close.then_some(DIVERGED).or(low_disk));
-        }
+        let reason = if self.quarantine_reason.get().is_some() {
+            Some(QUARANTINED)
+        } else if self.expected_elsewhere.get().is_some() {
+            Some(EXPECTED_ELSEWHERE)
+        } else if grace_expired && self.role().leader_term().is_none() {
+            Some(DIVERGED)
+        } else {
+            self.excluded.load(Ordering::Relaxed).then_some(LOW_DISK)
+        };
+        data_plane.block_clients(reason);
     }
 
     /// Sets whether the cluster continues without this node because it is low on disk space (ADR 0009).
@@ -383,23 +393,7 @@ impl ClusterContext {
                 "this node is participating again, because it has disk space or the cluster needs it"
             );
         }
-        // Setting the same divergence again updates whether clients are blocked, and gives precedence to more serious
-        // reasons.
-        let reason = self
-            .unresolved_divergence
-            .lock()
-            .as_ref()
-            .map(|(_, reason)| reason.clone());
-        self.set_unresolved_divergence(reason);
-    }
-
-    /// Blocks clients if another cluster expects this node as a member, and returns whether that is the case.
-    pub(crate) fn close_if_expected_elsewhere(&self) -> bool {
-        let expected_elsewhere = self.expected_elsewhere.get().is_some();
-        if expected_elsewhere && let Some(data_plane) = self.data_plane.get() {
-            data_plane.block_clients(Some(EXPECTED_ELSEWHERE));
-        }
-        expected_elsewhere
+        self.update_client_block();
     }
 
     /// Whether this node is fit to become the leader: it is not stalled, excluded or quarantined, and is not draining

@@ -1,7 +1,14 @@
 //! Tests of a [`ClusterContext`] without Raft or tasks.
 
-use futures::FutureExt as _;
+use std::thread;
+
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, ready},
+};
+use trellis_queue::LeaderCommand;
 use trellis_rpc::TcpNetwork;
+use trellis_types::IncarnationId;
 
 use super::*;
 use crate::{
@@ -35,4 +42,65 @@ async fn binding_to_the_same_cluster_again_does_not_end_the_backoff() {
     assert!(was_woken());
     context.bind(ClusterId(7)).await.expect("the same cluster");
     assert!(!was_woken());
+}
+
+/// A data plane that only records why clients are blocked.
+#[derive(Default)]
+struct BlockRecorder(Mutex<Option<&'static str>>);
+
+impl DataPlaneControl for BlockRecorder {
+    fn block_clients(&self, reason: Option<&'static str>) {
+        *self.0.lock() = reason;
+    }
+    fn leader_contact_age(&self) -> Option<Duration> {
+        None
+    }
+    fn is_live(&self, _: NodeId) -> bool {
+        false
+    }
+    fn clock_report(&self) -> pb::Clock {
+        pb::Clock::default()
+    }
+    fn on_clock_report(&self, _: NodeId, _: pb::Clock) {}
+    fn incarnation(&self) -> Option<IncarnationId> {
+        None
+    }
+    fn closed_reason(&self) -> String {
+        String::new()
+    }
+    fn propose(&self, _: Vec<LeaderCommand>) -> BoxFuture<'_, Result<u64, String>> {
+        ready(Ok(0)).boxed()
+    }
+    fn set_initial_level(&self, _: u32) {}
+    fn set_write_budget(&self, _: u64) {}
+    fn refuses_puts(&self) -> bool {
+        false
+    }
+    fn ready_contact_age_max(&self) -> Duration {
+        Duration::ZERO
+    }
+    fn close_frontends(&self) -> BoxFuture<'_, ()> {
+        ready(()).boxed()
+    }
+    fn shed_clients(&self, _: Duration) -> BoxFuture<'_, ()> {
+        ready(()).boxed()
+    }
+}
+
+#[tokio::test]
+async fn an_update_that_overlaps_a_quarantine_keeps_clients_blocked() {
+    let context = new_context().await;
+    let recorder = Arc::new(BlockRecorder::default());
+    assert!(context.data_plane.set(recorder.clone()).is_ok());
+    thread::scope(|scope| {
+        // The lock stops the update after it has seen that the node is not quarantined.
+        let guard = context.unresolved_divergence.lock();
+        let update = scope.spawn(|| context.set_unresolved_divergence(None));
+        thread::park_timeout(Duration::from_millis(50));
+        assert!(context.quarantine_reason.set("diverged".into()).is_ok());
+        recorder.block_clients(Some(QUARANTINED));
+        drop(guard);
+        update.join().expect("the update does not panic");
+    });
+    assert_eq!(*recorder.0.lock(), Some(QUARANTINED));
 }

@@ -95,5 +95,5 @@ pub(crate) fn on_hello_for_member(
     if context.expected_elsewhere.set(reason.clone()).is_ok() && has_log {
         error!(why = reason, "refusing all clients");
     }
-    context.close_if_expected_elsewhere();
+    context.update_client_block();
 }
