@@ -38,17 +38,27 @@ pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts
     let permits = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT_MAX));
     loop {
         context.reads.wakeup.notified().await;
-        let reads = context.reads.take();
-        let reads = serve_local_reads(&context, &running, reads);
+        let reads = serve_local_reads(&context, &running, context.reads.take());
         if reads.is_empty() {
             continue;
         }
         context.reads.pending.lock().extend(reads);
-        let Ok(permit) = permits.clone().acquire_owned().await else {
+        let permit = loop {
+            tokio::select! {
+                biased;
+                permit = permits.clone().acquire_owned() => break permit,
+                // Without a leader, polls can hold every permit, and local reads must not wait for them.
+                () = context.reads.wakeup.notified(), if context.settings.reads == ReadConsistency::Local => {
+                    let polls = serve_local_reads(&context, &running, context.reads.take());
+                    context.reads.pending.lock().extend(polls);
+                }
+            }
+        };
+        let Ok(permit) = permit else {
             return;
         };
         // Include the reads that arrived while this task waited for a permit.
-        let reads = context.reads.take();
+        let reads = serve_local_reads(&context, &running, context.reads.take());
         let (context, running) = (context.clone(), running.clone());
         tokio::spawn(async move {
             serve_read_batch(&context, &running, reads).await;
@@ -121,7 +131,7 @@ async fn serve_read_batch(
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
         // The next request has not been sent yet, so newly queued reads can share it.
-        reads.extend(context.reads.take());
+        reads.extend(serve_local_reads(context, running, context.reads.take()));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests of a healthy three-node cluster: a write through one node is visible through all of them.
 
+use std::time::Duration;
+
 use trellis_harness::{
     client::{POLL, RESERVE, delete, put, put_with, tube},
     data_planes::{Cluster, eventually},
@@ -123,6 +125,28 @@ async fn local_reads_see_the_nodes_own_writes_and_need_no_leader() {
     assert_eq!(client.receive_many(2).await, ["inserted 1", "found 1 x"]);
     cluster.isolate_all();
     assert_eq!(client.call(Request::Peek(JobId(1))).await, "found 1 x");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn local_reads_do_not_wait_behind_polls_that_need_a_leader() {
+    let settings = NodeSettings {
+        reads: ReadConsistency::Local,
+        ..NodeSettings::default()
+    };
+    let mut cluster = Cluster::with_settings(3, settings).await;
+    let reader = cluster.client(2);
+    let workers: Vec<_> = (0..8).map(|_| cluster.client(2)).collect();
+    // The put is applied after the tube reference of the new sessions, so the polls do not wait for that.
+    assert_eq!(reader.call(put("x")).await, "inserted 1");
+    assert_eq!(reader.call(delete(1)).await, "Deleted");
+    cluster.isolate_all();
+    for worker in &workers {
+        // The pause gives each poll its own batch, until the limit of concurrent batches is reached.
+        worker.send([POLL]);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert_eq!(reader.call(Request::Peek(JobId(1))).await, "NotFound");
     cluster.shutdown().await;
 }
 
