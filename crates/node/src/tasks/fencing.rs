@@ -4,7 +4,11 @@
 //! the leader releases their reservations. It then increments its epoch on disk and opens a new incarnation. See design
 //! 7.2, 7.6 and 9.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use tracing::{info, warn};
 use trellis_consensus::{blocking, fail_stop, time};
@@ -93,13 +97,34 @@ pub(crate) async fn check_timeouts(context: Arc<NodeContext>) {
         } else {
             idle_interval
         };
-        if let Some(last_contact) = last_contact {
-            // Wake up in time for the fencing deadline.
-            let remaining = fence_after.saturating_sub(time::since(last_contact));
-            delay = delay.min((remaining + FENCE_SLACK).max(FENCE_SLACK));
+        if let Some(check_at) =
+            last_contact.and_then(|last_contact| next_fence_check(last_contact + fence_after, now))
+        {
+            delay = delay.min(check_at.saturating_duration_since(time::now()));
         }
         if let Some(next_kick) = next_kick {
             delay = delay.min(next_kick.saturating_duration_since(time::now()));
         }
+    }
+}
+
+/// Returns when to check for the fencing `deadline`, or `None` if the check at `checked_at` has already enforced it. A
+/// deadline stays in the past for a whole outage, and must not keep waking the task.
+fn next_fence_check(deadline: Instant, checked_at: Instant) -> Option<Instant> {
+    (checked_at <= deadline).then(|| deadline + FENCE_SLACK)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_enforced_fencing_deadline_schedules_no_further_check() {
+        let start = time::now();
+        let deadline = start + Duration::from_secs(8);
+        let check_at = deadline + FENCE_SLACK;
+        assert_eq!(next_fence_check(deadline, start), Some(check_at));
+        assert_eq!(next_fence_check(deadline, deadline), Some(check_at));
+        assert_eq!(next_fence_check(deadline, check_at), None);
     }
 }
