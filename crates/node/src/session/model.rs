@@ -448,6 +448,14 @@ impl Clone for ModelSessionTable {
         new.metrics = old.metrics.clone();
         new.drain_mode = old.drain_mode;
         new.shutting_down = old.shutting_down;
+        new.drain = old.drain;
+        new.refuses_clients = old.refuses_clients;
+        new.puts_refused = old.puts_refused;
+        new.undelivered_leases = old.undelivered_leases.clone();
+        new.api_sessions = old.api_sessions;
+        new.remote_sessions = old.remote_sessions;
+        new.last_other_work = old.last_other_work;
+        new.throttled_kicks = old.throttled_kicks.clone();
         new.active_reads = old.active_reads.clone();
         new.dirty_sessions = old.dirty_sessions.clone();
         new.delivery = old.delivery.clone();
@@ -455,5 +463,21 @@ impl Clone for ModelSessionTable {
         new.stream_resets = old.stream_resets;
         new.forwarder_idle = old.forwarder_idle;
         copy
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clone_keeps_the_state_that_throttles_kicks() {
+        let start = trellis_consensus::time::now();
+        let mut model = ModelSessionTable::new(start);
+        model.table.last_other_work = Some(start);
+        model.table.throttled_kicks.push((start, ConnectionId(1)));
+        let copy = model.clone();
+        assert_eq!(copy.table.last_other_work, model.table.last_other_work);
+        assert_eq!(copy.table.throttled_kicks, model.table.throttled_kicks);
     }
 }
