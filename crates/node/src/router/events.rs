@@ -76,6 +76,8 @@ impl Router {
                 };
                 let slot = &mut self.slots[index];
                 let retry_at = match &reply {
+                    // Unsent requests wait for the retry. A later put that is already in flight can still overtake this
+                    // one, if the group starts to accept the tube between the two.
                     SessionReply::WrongGroup => Some(now + RETRY_DELAY),
                     SessionReply::TimedOut
                         if std::mem::take(&mut slot.rerouted) && !self.has_hung_up =>

@@ -97,7 +97,8 @@ impl SessionTable {
             let freed_bytes = self.outbound.batches.rebuild_unsent(|batch, id, slot| {
                 let Some(session) = sessions.get(&id) else {
                     // The session has ended. Its command cannot be encoded again without the session's slot, so it is
-                    // dropped.
+                    // dropped. That is intended: the command was never acknowledged, and a closed connection's
+                    // unanswered commands need not run (protocol 1.10).
                     return None;
                 };
                 session.unsent_command(session.slot_index(slot)?, batch)
