@@ -33,7 +33,8 @@ pub struct PortMetrics {
     pub reload_failed: bool,
     /// The number of successful handshakes.
     pub succeeded: u64,
-    /// The number of handshakes that ended with an error. Those abandoned after a timeout are not counted.
+    /// The number of handshakes that ended with an error. Those abandoned after a timeout are deliberately not
+    /// counted on any port, because a silent connection says nothing about certificates or protocol versions.
     pub failed: u64,
 }
 

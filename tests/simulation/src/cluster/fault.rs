@@ -77,6 +77,8 @@ const FAULTS: [(Fault, u32, u32, &str); 25] = [
     (Fault::LowMemory, 4, 58, "low memory"),
     (Fault::WallStep, 4, 23, "wall clock step"),
     (Fault::FrequentSnapshots, 7, 45, "snapshots"),
+    // The report lists leadership transfers under the drain, which starts with one. `Drain` also restarts the node, so
+    // it counts as a rolling restart.
     (Fault::TransferLeader, 4, 8, "transfer"),
     (Fault::Drain, 4, 43, "drain and restart"),
     (Fault::Wipe, 4, 42, "wipe"),

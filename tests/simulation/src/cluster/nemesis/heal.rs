@@ -20,6 +20,8 @@ impl Nemesis {
             blocked_packets_at_start,
             ..
         } = active;
+        // A fault without a check below counts once it was injected. The simulation applies it directly, so unlike a
+        // chaos nemesis it cannot fail to be installed. The count does not show that a node noticed it.
         let mut took_effect = true;
         match undo {
             Undo::Start => {
