@@ -32,33 +32,11 @@ const PARTIAL_SUFFIX: &str = ".part";
 pub(crate) fn export(args: &ExportArgs) -> Result<(), Failure> {
     let mut source = backup_file::read(&args.file, &args.tubes, false)?;
     let dir = &args.binlog;
-    let to_failure = |error: io::Error| {
-        let reason = format!(
-            "cannot write {}, so the output was discarded: {error}",
-            dir.display()
-        );
-        Failure::new(Exit::Disk, reason)
-    };
-    if dir.exists() {
-        if !binlog_dir::file_numbers(dir)
-            .map_err(to_failure)?
-            .is_empty()
-        {
-            let reason = format!("{} already contains a binlog", dir.display());
-            return Err(Failure::new(Exit::DataDir, reason));
-        }
-        binlog_dir::lock(dir)?;
-    } else {
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        created.map_err(to_failure)?;
-    }
-    let mut writer = BinlogWriter {
-        dir,
-        partial_files: Vec::new(),
-        current: None,
-    };
+    let mut writer = BinlogWriter::create(dir)?;
     let longest = writer.write(&mut source)?;
-    writer.finish().map_err(to_failure)?;
+    writer
+        .finish()
+        .map_err(|error| write_failure(dir, &error))?;
 
     let losses = source.losses_as_plain_jobs(&args.tubes);
     for loss in &losses {
@@ -84,15 +62,49 @@ pub(crate) fn export(args: &ExportArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+fn write_failure(dir: &Path, error: &io::Error) -> Failure {
+    let dir = dir.display();
+    let reason = format!("cannot write {dir}, so the output was discarded: {error}");
+    Failure::new(Exit::Disk, reason)
+}
+
 /// Writes binlog files under temporary names and renames them at the end, so that a beanstalkd that starts too early
 /// does not read a partial file.
 struct BinlogWriter<'a> {
     dir: &'a Path,
     partial_files: Vec<PathBuf>,
     current: Option<(File, u64)>,
+    /// The directory's `lock` file, if it has one. It keeps beanstalkd from starting a binlog that the final rename
+    /// would replace.
+    _lock: Option<File>,
 }
 
-impl BinlogWriter<'_> {
+impl<'a> BinlogWriter<'a> {
+    /// Creates `dir` if necessary. Fails if it contains a binlog or beanstalkd runs in it.
+    fn create(dir: &'a Path) -> Result<Self, Failure> {
+        let to_failure = |error| write_failure(dir, &error);
+        let lock = if dir.exists() {
+            if !binlog_dir::file_numbers(dir)
+                .map_err(to_failure)?
+                .is_empty()
+            {
+                let reason = format!("{} already contains a binlog", dir.display());
+                return Err(Failure::new(Exit::DataDir, reason));
+            }
+            binlog_dir::lock(dir)?
+        } else {
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+            created.map_err(to_failure)?;
+            None
+        };
+        Ok(Self {
+            dir,
+            partial_files: Vec::new(),
+            current: None,
+            _lock: lock,
+        })
+    }
+
     /// Writes all jobs, and returns the size of the largest body.
     fn write(&mut self, source: &mut FileSource) -> Result<u32, Failure> {
         let (mut longest, mut record) = (0, BytesMut::new());
@@ -106,11 +118,8 @@ impl BinlogWriter<'_> {
             }
             record.clear();
             encode_job(&header, &job.tube, &body, &mut record);
-            self.append(&record).map_err(|error| {
-                let dir = self.dir.display();
-                let reason = format!("cannot write {dir}, so the output was discarded: {error}");
-                Failure::new(Exit::Disk, reason)
-            })?;
+            self.append(&record)
+                .map_err(|error| write_failure(self.dir, &error))?;
         }
         Ok(longest)
     }
@@ -158,5 +167,28 @@ impl Drop for BinlogWriter<'_> {
             // If the removal fails, beanstalkd still ignores the file because of its suffix.
             let _ = fs::remove_file(part);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A process cannot conflict with its own `fcntl` lock, so this checks the descriptor, whose closing releases it.
+    #[test]
+    fn the_lock_is_held_until_the_binlog_is_complete() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let lock = dir.path().canonicalize().expect("a path").join("lock");
+        fs::write(&lock, "").expect("a lock file");
+        let is_open = || {
+            let descriptors = fs::read_dir("/proc/self/fd").expect("procfs");
+            descriptors
+                .flatten()
+                .any(|entry| fs::read_link(entry.path()).is_ok_and(|path| path == lock))
+        };
+        let writer = BinlogWriter::create(dir.path()).expect("an unused directory");
+        assert!(is_open());
+        writer.finish().expect("the directory is synced");
+        assert!(!is_open());
     }
 }
