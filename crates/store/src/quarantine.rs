@@ -95,9 +95,13 @@ impl Quarantine {
     }
 
     /// Durably writes the quarantine file in `dir`. [`QuarantineKind::Diverged`] is the mildest kind and does not
-    /// replace an existing file; the other kinds do.
+    /// replace an existing file. [`QuarantineKind::Damaged`] does not replace [`QuarantineKind::Ahead`], which
+    /// protects the only copy of some jobs from a rebuild.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         if self.kind == QuarantineKind::Diverged && Self::read(dir)?.is_some() {
+            return Ok(());
+        }
+        if self.kind == QuarantineKind::Damaged && Self::is_ahead(dir) {
             return Ok(());
         }
         replace_file(
@@ -309,5 +313,18 @@ mod tests {
         assert!(path("evidence/17/quarantine").exists());
         assert!(has_evidence(dir.path()));
         assert!(matches!(rebuild(dir.path()), Err(OpenError::NoNode { .. })));
+    }
+
+    #[test]
+    fn damage_does_not_hide_that_a_node_has_the_only_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let ahead = Quarantine::ahead("the leader lacks entry 7");
+        ahead.write(dir.path()).unwrap();
+        Quarantine::damaged("a block is bad")
+            .write(dir.path())
+            .unwrap();
+        assert_eq!(Quarantine::read(dir.path()).unwrap(), Some(ahead));
+        rebuild_at_next_start(dir.path(), "forced").unwrap();
+        assert!(is_being_rebuilt(dir.path()));
     }
 }
