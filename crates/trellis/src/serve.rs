@@ -108,6 +108,10 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
         .map_err(|error| bind_failure("peer_listen", settings.peer_listen, error))?;
     if let Some(user) = &settings.user {
         become_user(user)?;
+        // Linux clears the parent-death signal when the user or group changes.
+        if let Some(parent) = args.die_with_parent {
+            die_with_parent(parent)?;
+        }
     }
     // Certificates and tokens are reloaded later, so they must be readable after the switch of user.
     let security = PortSecurity::open(&settings)?;

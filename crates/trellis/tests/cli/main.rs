@@ -3,6 +3,7 @@
 mod drain;
 mod exits;
 mod options;
+mod parent;
 mod process;
 mod shell;
 mod three_machines;

@@ -1,0 +1,56 @@
+//! Tests that a node stops with the process that started it.
+
+use std::{
+    fs::{self, Permissions},
+    net::TcpStream,
+    os::unix::fs::PermissionsExt as _,
+    process::{Command, Stdio},
+    thread,
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use trellis_testkit::process::free_base_port;
+
+use crate::process::{TRELLIS, serve_command};
+
+/// Returns whether `condition` becomes true within 30 s.
+fn eventually(mut condition: impl FnMut() -> bool) -> bool {
+    (0..600).any(|_| {
+        thread::sleep(Duration::from_millis(50));
+        condition()
+    })
+}
+
+#[test]
+fn a_node_that_switched_user_stops_with_its_parent() {
+    // Only root can switch to another user.
+    if !geteuid().is_root() {
+        return;
+    }
+    // `TMPDIR` may be inaccessible to the other user.
+    let dir = tempfile::tempdir_in("/tmp").expect("a directory");
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).expect("our directory");
+    let (data_dir, port) = (dir.path().join("data"), free_base_port().expect("a port"));
+    let mut parent = Command::new("sh")
+        .args(["-c", r#""$@" -u nobody --die-with-parent $$ & read line"#])
+        .args(["sh", TRELLIS])
+        .args(serve_command(&data_dir, port).get_args())
+        .stdin(Stdio::piped())
+        .spawn()
+        .expect("the shell runs");
+    // The node writes this file after it has switched user.
+    let read_pid = || {
+        let text = fs::read_to_string(data_dir.join("pid")).ok()?;
+        Pid::from_raw(text.trim().parse().ok()?)
+    };
+    eventually(|| read_pid().is_some());
+    let pid = read_pid();
+    // Waiting closes the shell's input, which ends it.
+    parent.wait().expect("the shell exits");
+    let pid = pid.expect("the node started");
+    if !eventually(|| TcpStream::connect(("127.0.0.1", port)).is_err()) {
+        kill_process(pid, Signal::KILL).expect("the node is running");
+        panic!("the node outlived its parent");
+    }
+}
