@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::webhook::{Headers, Secret};
+use crate::{
+    SqsAnnotations,
+    webhook::{Headers, Secret},
+};
 
 /// The default of [`Consumer::outage_grace`].
 const OUTAGE_GRACE_DEFAULT_S: u32 = 24 * 3_600;
@@ -69,6 +72,9 @@ pub struct Consumer {
     /// webhook then removes that limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub added_concurrency: bool,
+    /// The stored name of a [`DeliveryKind::Unknown`], which must survive a change of the other annotations.
+    #[serde(skip)]
+    unknown_kind: Option<String>,
     /// Fields that a newer release wrote.
     #[serde(flatten)]
     others: Map<String, Value>,
@@ -107,6 +113,7 @@ impl Consumer {
             headers: Headers::default(),
             id_prefix: String::new(),
             added_concurrency: false,
+            unknown_kind: None,
             others: Map::new(),
         }
     }
@@ -115,7 +122,22 @@ impl Consumer {
 impl Annotations {
     /// Parses stored annotations. Returns the default if they are empty or invalid.
     pub fn read(annotations: &[u8]) -> Self {
-        serde_json::from_slice(annotations).unwrap_or_default()
+        let mut parsed: Self = serde_json::from_slice(annotations).unwrap_or_default();
+        if let Some(consumer) = &mut parsed.consumer
+            && consumer.kind == DeliveryKind::Unknown
+        {
+            let stored: Value = serde_json::from_slice(annotations).unwrap_or_default();
+            consumer.unknown_kind = stored["consumer"]["kind"].as_str().map(str::to_owned);
+        }
+        parsed
+    }
+
+    /// Replaces the SQS settings that this release knows, and keeps those that a newer release wrote.
+    pub fn set_sqs(&mut self, sqs: &SqsAnnotations) {
+        match (&mut self.sqs, serde_json::to_value(sqs).ok()) {
+            (Some(Value::Object(stored)), Some(Value::Object(known))) => stored.extend(known),
+            (stored, known) => *stored = known,
+        }
     }
 
     /// Parses only the kind of the consumer. This is faster than [`Self::read`], because it skips the other fields.
@@ -140,6 +162,14 @@ impl Annotations {
             return Vec::new();
         }
         // Serialization cannot fail, because all map keys are strings.
+        if let Some(consumer) = &self.consumer
+            && let Some(kind) = &consumer.unknown_kind
+        {
+            // Even if this sorts the keys, `consumer` stays before `sqs`.
+            let mut value = serde_json::to_value(self).unwrap_or_default();
+            value["consumer"]["kind"] = kind.as_str().into();
+            return serde_json::to_vec(&value).unwrap_or_default();
+        }
         serde_json::to_vec(self).unwrap_or_default()
     }
 }
@@ -195,5 +225,22 @@ mod tests {
                 kind.unwrap_or(DeliveryKind::Pull)
             );
         }
+    }
+
+    #[test]
+    fn an_unknown_kind_and_unknown_sqs_settings_are_preserved() {
+        let stored = br#"{"consumer":{"kind":"satellite"},"sqs":{"bytes_max":1024,"orbit":3}}"#;
+        let mut annotations = Annotations::read(stored);
+        annotations.set_sqs(&SqsAnnotations::default());
+        let rewritten = String::from_utf8(annotations.to_bytes()).expect("text");
+        assert!(
+            rewritten.starts_with(r#"{"consumer":{"kind":"satellite"}"#),
+            "{rewritten}"
+        );
+        assert!(rewritten.contains(r#""orbit":3"#), "{rewritten}");
+        assert_eq!(
+            SqsAnnotations::read(rewritten.as_bytes()),
+            SqsAnnotations::default()
+        );
     }
 }

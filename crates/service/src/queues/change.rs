@@ -109,7 +109,7 @@ pub(super) fn apply(
     if previous.is_none() {
         sqs.created = sqs.modified;
     }
-    annotations.sqs = serde_json::to_value(sqs).ok();
+    annotations.set_sqs(&sqs);
     Ok((policy, annotations.to_bytes().into()))
 }
 

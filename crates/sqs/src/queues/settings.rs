@@ -80,7 +80,7 @@ impl SettingsDraft {
     }
 
     pub(crate) fn into_stored(mut self) -> (Policy, Bytes) {
-        self.annotations.sqs = serde_json::to_value(self.settings.sqs).ok();
+        self.annotations.set_sqs(&self.settings.sqs);
         (self.settings.policy, self.annotations.to_bytes().into())
     }
 }
