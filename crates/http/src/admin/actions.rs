@@ -224,7 +224,7 @@ where
         Ok(Err(error)) => task_failed_response(&error),
         Err(_) => error_response(
             StatusCode::GATEWAY_TIMEOUT,
-            "the drain is still running after one minute; `trellis status` shows the progress",
+            "the operation is still running after one minute; `trellis status` shows the progress",
             true,
         ),
     }
