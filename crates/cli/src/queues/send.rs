@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     client::{Client, ClientError, Response, queue_name},
-    decode::decode,
+    decode::{decode, decode_from_line},
     exit::{Exit, Failure},
     interrupt::interrupt_flag,
     output::{message_count, notice, print},
@@ -179,7 +179,9 @@ impl<'a> Sender<'a> {
             if stop.load(Ordering::SeqCst) {
                 return Err(unsent(Failure::new(Exit::Temporary, "interrupted")));
             }
-            let text = decode(&block).map_err(invalid_input).map_err(unsent)?;
+            let text = decode_from_line(&block, first)
+                .map_err(invalid_input)
+                .map_err(unsent)?;
             let bodies = parse_lines(&text, first).map_err(unsent)?;
             self.send_block(&bodies, sent, &stop)?;
             sent += bodies.len();
