@@ -227,7 +227,10 @@ fn classify_response(
     if status == StatusCode::GONE {
         return DeliveryOutcome::Gone;
     }
-    let error = to_error_line(&format!("HTTP {}: {text}", status.as_u16()));
+    let error = match to_error_line(text).as_str() {
+        "" => format!("HTTP {}", status.as_u16()),
+        text => to_error_line(&format!("HTTP {}: {text}", status.as_u16())),
+    };
     if retry.is_some_and(|retry| retry.trim().eq_ignore_ascii_case("no")) {
         return DeliveryOutcome::Rejected { error };
     }

@@ -37,6 +37,15 @@ fn the_response_determines_the_outcome() {
 }
 
 #[test]
+fn an_empty_body_leaves_no_colon_in_the_error() {
+    for body in ["", " \r\n"] {
+        let outcome = classify_response(StatusCode::TOO_MANY_REQUESTS, None, Some("no"), body, 0);
+        let error = "HTTP 429".to_owned();
+        assert_eq!(outcome, DeliveryOutcome::Rejected { error });
+    }
+}
+
+#[test]
 fn retry_after_accepts_seconds_or_a_date() {
     let retry_after = |text| match classify(503, Some(text), None) {
         DeliveryOutcome::Failed { retry_after, .. } => {
