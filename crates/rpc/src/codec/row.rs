@@ -298,7 +298,7 @@ fn decode_session(session: Option<pb::SessionId>) -> Result<SessionId, RowError>
     let session = session.ok_or_else(|| missing("session"))?;
     let incarnation = session
         .incarnation
-        .ok_or_else(|| missing("origin of a session"))?;
+        .ok_or_else(|| missing("incarnation of a session"))?;
     Ok(SessionId {
         incarnation: incarnation.into(),
         connection: ConnectionId(session.connection),
