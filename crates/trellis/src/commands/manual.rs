@@ -20,6 +20,8 @@ pub(crate) fn write_man_pages(dir: &Path) -> Result<(), Failure> {
     // does. It gets a man page only under a distinct name.
     let command = help::command()
         .mut_subcommand("serve", |serve| serve.display_name("trellis-serve"))
+        .mut_subcommand("restore", |restore| restore.display_name("trellis-restore"))
+        .mut_subcommand("recover", |recover| recover.display_name("trellis-recover"))
         .mut_subcommand("config", |config| {
             config
                 .mut_subcommand("check", |check| check.display_name("trellis-config-check"))
@@ -27,4 +29,26 @@ pub(crate) fn write_man_pages(dir: &Path) -> Result<(), Failure> {
         });
     clap_mangen::generate_to(command, dir)
         .map_err(|error| Failure::new(Exit::DataDir, format!("{}: {error}", dir.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn assert_pages_exist(dir: &Path, command: &clap::Command, name: &str) {
+        assert!(dir.join(format!("{name}.1")).exists(), "{name}.1");
+        for child in command
+            .get_subcommands()
+            .filter(|child| !child.is_hide_set())
+        {
+            assert_pages_exist(dir, child, &format!("{name}-{}", child.get_name()));
+        }
+    }
+
+    #[test]
+    fn every_command_has_a_man_page() {
+        let dir = tempfile::tempdir().expect("a directory");
+        write_man_pages(dir.path()).expect("the pages are written");
+        assert_pages_exist(dir.path(), &help::command(), "trellis");
+    }
 }
