@@ -1,5 +1,5 @@
 //! Checks that `tests/features` enables the same dependency features as the whole workspace, so that all dev builds
-//! share their compiled dependencies.
+//! share their compiled dependencies, and that the server on its own is built without test features.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -8,11 +8,31 @@ use anyhow::{Context, ensure};
 use super::Finding;
 
 const MANIFEST: &str = "tests/features/Cargo.toml";
+const SERVER_MANIFEST: &str = "crates/trellis/Cargo.toml";
+
+/// The features of the workspace's crates that must not reach a release.
+const TEST_FEATURES: [&str; 3] = ["model", "tamper", "testing"];
 
 pub(super) fn check(root: &Path) -> anyhow::Result<Vec<Finding>> {
     let workspace = resolve(root, &["--workspace", "--edges=normal,build,dev"])?;
     let unified = resolve(root, &["--package=trellis-features", "--edges=no-dev"])?;
-    Ok(compare(&workspace, &unified))
+    let server = resolve(root, &["--package=trellis", "--edges=no-dev"])?;
+    let mut findings = compare(&workspace, &unified);
+    findings.extend(find_test_features(&server));
+    Ok(findings)
+}
+
+fn find_test_features(server: &str) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (package, features) in libraries(server) {
+        for feature in features.split(',') {
+            if package.starts_with("trellis-") && TEST_FEATURES.contains(&feature) {
+                let text = format!("the server enables the test feature {feature} of {package}");
+                findings.push(Finding::new(SERVER_MANIFEST, 0, text));
+            }
+        }
+    }
+    findings
 }
 
 /// Runs `cargo tree`, which prints one line per use of a package: `name version (path)|features|library|`.
@@ -63,6 +83,15 @@ mod tests {
         let findings = compare(workspace, "tokio v1|rt|tokio|\nlog v1||log|\n");
         let texts: Vec<_> = findings.iter().map(|finding| &finding.text).collect();
         let expected = "depend on tokio v1 with the features [rt,test-util], as the workspace does";
+        assert_eq!(texts, [expected]);
+    }
+
+    #[test]
+    fn a_test_feature_in_the_server_is_reported() {
+        let server = "trellis-store v1|default,tamper|trellis_store|\nother v1|testing|other|\n";
+        let findings = find_test_features(server);
+        let texts: Vec<_> = findings.iter().map(|finding| &finding.text).collect();
+        let expected = "the server enables the test feature tamper of trellis-store v1";
         assert_eq!(texts, [expected]);
     }
 }
