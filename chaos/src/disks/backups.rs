@@ -18,7 +18,10 @@ use trellis_testkit::{
 };
 use trellis_types::TubeName;
 
-use super::{context::ScenarioContext, outcome::Outcome};
+use super::{
+    context::ScenarioContext,
+    outcome::{Outcome, Violation},
+};
 use crate::cluster::poll_until;
 
 /// The operations that modify a file system, as fault rules name them.
@@ -208,9 +211,14 @@ fn save_with_power_cut(
     let (code, response) = fixture.run_command(&["backup", "verify", &file, "--json"])?;
     ensure!(
         code == 0,
-        "a power cut left an incomplete backup: {response}"
+        Violation(format!("a power cut left an incomplete backup: {response}"))
     );
-    ensure!(response["jobs"] == JOB_COUNT, "{response}");
+    ensure!(
+        response["jobs"] == JOB_COUNT,
+        Violation(format!(
+            "the backup has the wrong number of jobs: {response}"
+        ))
+    );
     Ok(Some(true))
 }
 
@@ -231,12 +239,16 @@ fn restore_with_power_cut(
     let was_complete = match code {
         0 => false,
         1 => true,
-        _ => bail!("the second restore exited with {code}: {second_response}"),
+        _ => bail!(Violation(format!(
+            "the second restore exited with {code}: {second_response}"
+        ))),
     };
     let (code, response) = fixture.run_command(&["recover", "--json", "--data-dir", &data_dir])?;
     ensure!(
         code == 0 && response["jobs"] == JOB_COUNT,
-        "{code}: {response}; the second restore printed {second_response}"
+        Violation(format!(
+            "{code}: {response}; the second restore printed {second_response}"
+        ))
     );
     Ok(Some(was_complete))
 }

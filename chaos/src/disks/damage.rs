@@ -16,7 +16,10 @@ use trellis_testkit::{Client, admin};
 use trellis_types::JobId;
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::{context::ScenarioContext, outcome::Outcome};
+use super::{
+    context::ScenarioContext,
+    outcome::{Outcome, Violation},
+};
 use crate::{
     cluster::{Cluster, poll_until},
     result::FaultRecord,
@@ -84,12 +87,13 @@ pub(super) fn damaged_files(context: &ScenarioContext) -> Result<Outcome> {
         rounds @ ..10 => rounds as usize,
         _ => kinds.len(),
     };
-    let (mut faults, mut failures, mut measurements) = (Vec::new(), Vec::new(), Map::new());
+    let (mut faults, mut measurements) = (Vec::new(), Map::new());
+    let mut errors = Outcome::default();
     for kind in &kinds[..count] {
         for damage in DAMAGES {
             let case = format!("{}, {damage:?}", kind.0);
             let outcome = run_case(context, kind, damage).unwrap_or_else(|error| {
-                failures.push(format!("{case}: {error:#}"));
+                errors.record_error(&error.context(case.clone()));
                 "failed"
             });
             context.log(format!("{case}: {outcome}"));
@@ -108,10 +112,9 @@ pub(super) fn damaged_files(context: &ScenarioContext) -> Result<Outcome> {
         }
     }
     Ok(Outcome {
-        checked_history: None,
         faults,
         measurements,
-        failures,
+        ..errors
     })
 }
 
@@ -149,7 +152,7 @@ fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Resul
     poll_until("all acknowledged jobs", TIMEOUT, || {
         Ok(cluster.has_exited(intact) || has_all_jobs(&cluster, lagging, &jobs))
     })
-    .with_context(|| cluster.log_tails())?;
+    .with_context(|| Violation(cluster.log_tails()))?;
     if !cluster.has_exited(intact) {
         return Ok(if cluster.has_exited(damaged) {
             "detected"
@@ -162,13 +165,16 @@ fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Resul
         kind.0 == SEGMENT && matches!(damage, Damage::ZeroedAtEnd | Damage::RolledBack);
     ensure!(
         is_undetectable,
-        "the damaged node participated in the cluster\n{}",
-        cluster.log_tails()
+        Violation(format!(
+            "the damaged node participated in the cluster\n{}",
+            cluster.log_tails()
+        ))
     );
     recover(&mut cluster, intact, [damaged, lagging])?;
     poll_until("all jobs after the recovery", TIMEOUT, || {
         Ok(has_all_jobs(&cluster, lagging, &jobs))
-    })?;
+    })
+    .with_context(|| Violation(cluster.log_tails()))?;
     Ok("detected by the intact node")
 }
 
@@ -221,11 +227,11 @@ fn apply_damage(
 /// Recovers the cluster from `survivor` and rebuilds the other nodes, as docs/errors/quarantined.md describes.
 fn recover(cluster: &mut Cluster, survivor: usize, others: [usize; 2]) -> Result<()> {
     let log = cluster.log(survivor);
-    ensure!(log.contains("has lost committed entries"), "{log}");
+    ensure!(log.contains("has lost committed entries"), Violation(log));
     kill(cluster, &others)?;
     ensure!(
         cluster.run_offline(survivor, &["rebuild"]).is_err(),
-        "the only copy of the jobs was moved aside without --force"
+        Violation("the only copy of the jobs was moved aside without --force".to_owned())
     );
     let report: Value =
         serde_json::from_str(&cluster.run_offline(survivor, &["recover", "--json"])?)?;

@@ -145,7 +145,7 @@ pub(super) fn low_space(context: &ScenarioContext) -> Result<Outcome> {
             put_replies.iter().all(|reply| *reply == Reply::OutOfMemory),
             format!("puts on the three nodes: {put_replies:?}"),
         )
-        .require(
+        .verify(
             delete_replies.iter().all(|reply| *reply == Reply::Deleted),
             format!("deletes on the three nodes: {delete_replies:?}"),
         )
@@ -226,7 +226,7 @@ pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
         outcome = outcome
             .measurement(&format!("{subdir}_{role}_exit_code"), code)
             .measurement(&format!("{subdir}_{role}_last_line"), last_line.clone())
-            .require(
+            .verify(
                 code == Some(EXIT_DISK_FAILED),
                 format!("ENOSPC on {subdir} of the {role}: {code:?}: {last_line}"),
             );

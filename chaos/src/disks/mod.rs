@@ -168,16 +168,19 @@ impl DiskScenario {
             seconds: start.elapsed().as_secs_f64(),
             ..RunResult::new(Suite::Disks, self.name, seed)
         };
-        match outcome {
-            Ok(outcome) => {
-                result.measurements = outcome.measurements;
-                result.reasons = outcome.failures;
-                result.faults = outcome.faults;
-                if let Some(checked) = outcome.checked_history {
-                    apply_checker_verdict(&mut result, checked, self.expects_violation);
-                }
-            }
-            Err(error) => result.reasons.push(format!("{error:#}")),
+        let outcome = outcome.unwrap_or_else(|error| {
+            let mut outcome = Outcome::default();
+            outcome.record_error(&error);
+            outcome
+        });
+        result.measurements = outcome.measurements;
+        result.reasons = outcome.failures;
+        result.faults = outcome.faults;
+        if outcome.has_violation {
+            result.verdict = RunVerdict::Failed;
+        }
+        if let Some(checked) = outcome.checked_history {
+            apply_checker_verdict(&mut result, checked, self.expects_violation);
         }
         if result.reasons.is_empty() {
             result.verdict = RunVerdict::Passed;

@@ -78,11 +78,11 @@ impl NodeExit {
     pub(super) fn check(&self, outcome: Outcome, role: &str) -> Outcome {
         let (code, last_line, error_lines) = (self.code, &self.last_line, self.error_lines);
         outcome
-            .require(
+            .verify(
                 code == Some(EXIT_DISK_FAILED),
                 format!("{role}: the node exited with {code:?} instead of {EXIT_DISK_FAILED}"),
             )
-            .require(
+            .verify(
                 error_lines == 1 && last_line.starts_with("trellis: "),
                 format!(
                     "{role}: {error_lines} error lines instead of one at the end; the last line is: {last_line}"
