@@ -1,9 +1,12 @@
 //! Cluster time: the replicated clock that drives delays, TTRs and timeouts.
 //!
 //! All replicas must fire a timer at the same point in the log, so `apply` cannot read a local clock. Instead, the
-//! leader stamps each entry with a time in milliseconds. It cannot use its wall clock for that, because a wrong or
-//! stepped clock would shorten or extend the timers of jobs (P8). It picks a start time when its term begins and adds
-//! the progress of its monotonic clock ([`LeaderClock`]).
+//! leader stamps each entry with a time in milliseconds, and `apply` fires the timers that are due by that time. If a
+//! timer is due and there is nothing else to write, the leader proposes a *tick*, an entry with only a timestamp.
+//!
+//! The leader cannot use its wall clock for timestamps, because a wrong or stepped clock would shorten or extend the
+//! timers of jobs (promise P8 in design 1). It picks a start time when its term begins and adds the progress of its
+//! monotonic clock ([`LeaderClock`]).
 //!
 //! The difficulty is that start time. The last timestamp in the log is not enough: an idle cluster writes nothing, so
 //! it may be hours old, and every pending timer would be extended by that much. Each node therefore keeps an estimate
@@ -13,8 +16,9 @@
 //!    an offset. It uses the largest of the last 50 offsets, because a delayed ping yields one that is too small. Old
 //!    offsets expire, so drift does not accumulate.
 //! 2. The estimate is the monotonic time plus that offset, so it keeps running during an election.
-//! 3. Responses to vote requests and hellos carry a [`ClockReading`]. A new leader continues from the estimate that is
-//!    based on the most recent ping, whether its own or a peer's. This is a *warm start*.
+//! 3. Responses to vote requests and hellos (the RPC that a starting node sends to its peers) carry a [`ClockReading`].
+//!    A new leader continues from the estimate that is based on the most recent ping, whether its own or a peer's. This
+//!    is a *warm start*.
 //! 4. If none of those nodes has an estimate, the cluster is new or was down entirely. In this *cold start*, time jumps
 //!    to the lower median of their wall clocks, so that delays elapse during downtime. In an existing cluster, the jump
 //!    is limited to `max_downtime`.

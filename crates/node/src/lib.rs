@@ -8,9 +8,11 @@
 //!
 //! This crate does not parse client protocols, define disk formats or decide what happens to a job; those belong to the
 //! frontends, the store and the state machine. Complex logic is written as state machines without I/O, in `session`,
-//! `leader` and `router`. `context` holds the shared state, and `tasks` and `groups` drive it and perform the I/O.
+//! `leader` and `router`. `tasks` and `groups` drive them and perform the I/O, and `context` holds the state that the
+//! tasks share.
 //!
-//! See design 4 to 9, 11, 14 and 17.
+//! `session` explains exactly-once submission, `leader::leases` delivery leases, and `clock` cluster time. See design 4
+//! to 9, 11, 14 and 17.
 
 mod boot;
 mod budget;

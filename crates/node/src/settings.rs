@@ -10,7 +10,8 @@ const READY_WITHIN_MAX: Duration = Duration::from_secs(5);
 /// The settings of a node's data plane. They are local, so `apply` never reads them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeSettings {
-    /// How long an unreachable node keeps its sessions (design 7). It should be the same on all nodes.
+    /// How long a node may be unreachable before the leader ends its sessions (design 7). It should be the same on all
+    /// nodes.
     pub node_lease: Duration,
     /// How long reservations last after their client's node has failed.
     pub keep_reservations: KeepReservations,

@@ -1,6 +1,7 @@
 //! [`NodeContext`], the state that the sessions and tasks of the data plane share.
 //!
-//! It imports only state; the tasks import it.
+//! The tasks depend on this module, never the reverse. It therefore also holds the operations that several of them
+//! need, such as running the session table's effects and submitting polls (zero-timeout reserves and pulls).
 //!
 //! Lock order: state machine, then session table. [`NodeContext::with_sessions`] delivers replies only after it has
 //! released the session table.
@@ -70,7 +71,7 @@ pub(crate) struct NodeContext {
     /// Empty until `DataPlane::start`.
     pub(crate) running: OnceLock<RunningParts>,
     pub(crate) serving_state: watch::Sender<ServingState>,
-    /// False while the beanstalkd frontend has not opened its listeners.
+    /// Whether the beanstalkd frontend has opened its listeners. It is true until a frontend reports otherwise.
     pub(crate) is_listening: AtomicBool,
     /// When the latest ping from a leader with a quorum arrived.
     pub(crate) last_leader_contact: Mutex<Option<Instant>>,

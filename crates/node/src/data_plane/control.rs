@@ -1,4 +1,4 @@
-//! Implements [`DataPlaneControl`], the interface through which membership and maintenance use the data plane.
+//! Implements [`DataPlaneControl`], the interface through which the `cluster` crate uses the data plane.
 
 use std::{sync::atomic::Ordering, time::Duration};
 

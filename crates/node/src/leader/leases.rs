@@ -5,10 +5,13 @@
 //! node.
 //!
 //! A node therefore reports a reservation to its client only if the entry that made it has a timestamp within the
-//! node's lease. It withholds a later one until the lease covers it. A new forward stream, or a valid reply to a ping,
-//! extends the lease to [`DELIVERY_LEASE`] after that time, and the next ping carries the new expiry. When the leader
-//! suspends a node, it *revokes* the lease: it stops extending it and, from feature level 2, the same entry makes the
-//! jobs that were reserved after the expiry ready again.
+//! node's lease. It withholds a later one until the lease covers it. A [valid](super::liveness) reply to a ping extends
+//! the lease to [`DELIVERY_LEASE`] after that ping was sent, and opening a forward stream counts as an answered ping.
+//! The next ping carries the new expiry.
+//!
+//! When the leader suspends or ends a node's incarnation, it *revokes* the lease: it stops extending it and, from
+//! feature level 2, the same entry makes the jobs that were reserved after the expiry ready again. If a suspended node
+//! responds again, the leader proposes a *resume*.
 //!
 //! This is not the *node lease*, the much longer time after which an unreachable node's sessions end.
 //!
@@ -28,8 +31,8 @@ use std::{collections::BTreeMap, time::Duration};
 use trellis_consensus::time;
 use trellis_types::{IncarnationId, Timestamp};
 
-/// How far a reply to a ping extends the lease. It spans several ping intervals, and is half the time after which an
-/// unresponsive node is suspended.
+/// How far the lease extends beyond the timestamp of an answered ping. It spans several ping intervals, and is half the
+/// time after which an unresponsive node is suspended.
 pub(crate) const DELIVERY_LEASE: Duration = Duration::from_millis(750);
 
 /// The delivery leases that the leader has granted in its term.

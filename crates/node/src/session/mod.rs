@@ -6,8 +6,9 @@
 //!
 //! 1. [`SessionTable`] collects the commands of all local sessions into batches. A batch gets the next sequence number
 //!    of the node's *incarnation* when it is first sent. An incarnation lasts until the node restarts or fences itself.
-//! 2. The forwarder streams the batches to the leader. When a stream fails, the next one starts by resending every
-//!    unapplied batch.
+//!    Its ID contains an *epoch*, a counter on the node's disk, so no two incarnations share an ID.
+//! 2. The [forwarder](crate::tasks::forwarder) streams the batches to the leader. When a stream fails, the next one
+//!    starts by resending every unapplied batch.
 //! 3. The state machine stores each incarnation's last applied sequence number. It skips a batch that it has already
 //!    applied, and rejects one that would leave a gap or whose incarnation is not open.
 //! 4. The node builds its replies when it applies the batch itself. They never pass through the leader, so a change of
@@ -15,8 +16,9 @@
 //!
 //! A command that is not applied within `commit_timeout` fails. If it is still unsent, it is withdrawn and has no
 //! effect. Otherwise its outcome is unknown, and its session is closed. If the node loses contact with the cluster, or
-//! a snapshot hides the entries that carry its replies, it *fences* itself: it closes all sessions, discards its
-//! batches and opens a new incarnation.
+//! installs a snapshot, which may cover the entries that carry its replies, it *fences* itself: it closes all sessions,
+//! discards its batches and opens a new incarnation. The guarantee ends with the session: a command that a client
+//! repeats after reconnecting is a new command.
 //!
 //! Invariants:
 //! - Once a batch is sent, its sequence number and bytes never change. Only unsent commands can be withdrawn.

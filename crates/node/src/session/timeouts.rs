@@ -4,7 +4,7 @@
 //! - A command that a leader may have received has an unknown outcome, so its session is closed. The batch is still
 //!   resent.
 //! - A read fails, and the session stays open.
-//! - A blocked reserve is not affected.
+//! - A blocked reserve, or a reply that is waiting for the delivery lease, is not affected.
 
 use std::time::Instant;
 

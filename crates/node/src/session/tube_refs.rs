@@ -1,8 +1,8 @@
 //! Counts the local references to tubes, so that only the first and the last need a log entry.
 //!
 //! A tube exists while it has jobs or references. The state machine stores one reference per incarnation and tube. The
-//! node sets it when a session starts to use or watch the tube, and clears it when the last one stops. The `default`
-//! tube always exists and needs no reference. See design 7.8.
+//! node sets it when its first session starts to use or watch the tube, and clears it when the last one stops. The
+//! `default` tube always exists and needs no reference. See design 7.8.
 
 #[cfg(feature = "model")]
 mod model;

@@ -4,9 +4,10 @@
 //! local state machine. All queued reads share one request. A read cannot join a request that has already been sent,
 //! because that index could miss a write that completed before the read began.
 //!
-//! A *poll*, which is a reserve or pull with a timeout of zero, is treated as a read while no job is ready for it, so
-//! that idle workers write no entries. With `reads = "local"`, reads skip the read index, but polls do not. See design
-//! 6.2 and 8.
+//! A *poll*, which is a reserve or pull with a timeout of zero, is treated as a read while no job is ready for it and
+//! its session has no reservation, so that idle workers write no entries. This excludes a pull with an idempotency key,
+//! and a poll that is submitted while earlier requests of its session are unanswered. With `reads = "local"`, reads
+//! skip the read index, but polls do not. See design 6.2 and 8.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,9 +1,10 @@
 //! Commands for jobs that this session has not reserved (ADR 0021).
 //!
-//! Such a command may come from a worker that has reconnected, so it is submitted as a [`Command::Claim`], which can
-//! take over the worker's earlier reservation. If a session of another node has the job, the claim waits until that
-//! session is known to exist or to be gone. In the latter case it is submitted again. Later commands must not overtake
-//! it, so they either join the same batch, where the state machine skips them, or stay queued.
+//! A `delete`, `release`, `bury`, `touch` or `reserve-job` of such a job may come from a worker that has reconnected.
+//! From feature level 4 it is therefore submitted as a [`Command::Claim`], which can take over the worker's earlier
+//! reservation. If a session of another node has the job, the claim waits until that session is known to exist or to be
+//! gone. In the latter case it is submitted again. Later commands must not overtake it, so they either join the same
+//! batch, where the state machine skips them, or stay queued.
 
 use trellis_queue::Command;
 use trellis_types::{JobId, SessionId};

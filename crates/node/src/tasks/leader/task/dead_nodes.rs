@@ -1,7 +1,8 @@
 //! Suspends the incarnations of nodes whose process appears to have ended, without waiting for missed pings.
 //!
-//! A stream also closes at every election, so a closed stream only triggers a probe of the node. The leader proposes
-//! nothing until the probe completes, because the next entry could give a job to a worker of the dead node.
+//! A stream also closes at every election, so a closed stream only triggers a probe of the node. A new leader also
+//! probes the other nodes, unless they are suspended or have no open incarnation. The leader proposes nothing until the
+//! probe completes, because the next entry could give a job to a worker of the dead node.
 
 use std::time::Duration;
 
