@@ -44,7 +44,7 @@ pub trait DataPlaneControl: Send + Sync + 'static {
 
     /// Tells the leader how many bytes of entries a majority of disks can store. If they are used up before the next
     /// call, the leader refuses puts.
-    fn set_write_budget(&self, bytes: u64);
+    fn set_disk_quota(&self, bytes: u64);
 
     /// Whether this node replies `DRAINING` to the puts of its own clients (SIGUSR1).
     fn refuses_puts(&self) -> bool;
@@ -58,5 +58,5 @@ pub trait DataPlaneControl: Send + Sync + 'static {
 
     /// Stops delivering jobs, and disconnects each client when it has finished its reserved jobs. Resolves when all are
     /// gone, or after `timeout`.
-    fn shed_clients(&self, timeout: Duration) -> BoxFuture<'_, ()>;
+    fn drain_clients(&self, timeout: Duration) -> BoxFuture<'_, ()>;
 }

@@ -52,7 +52,7 @@ impl ClusterHandle {
                 self.wait_while_needed(time_left).await;
             }
         };
-        join(hand_off, self.shed_clients(time_left())).await;
+        join(hand_off, self.drain_clients(time_left())).await;
         // Disconnecting the clients may have taken minutes, during which another voter may have failed.
         self.wait_while_needed(time_left).await;
         self.drain().await;
@@ -71,7 +71,7 @@ impl ClusterHandle {
             info!("not waiting for clients, because the cluster is stopping or has no majority");
         };
         tokio::select! {
-            _ = join(self.give_up_leadership(), self.shed_clients(limit)) => {}
+            _ = join(self.give_up_leadership(), self.drain_clients(limit)) => {}
             () = while_useful => {}
         }
     }
@@ -83,9 +83,9 @@ impl ClusterHandle {
         }
     }
 
-    async fn shed_clients(&self, limit: Duration) {
+    async fn drain_clients(&self, limit: Duration) {
         if let Some(data_plane) = self.0.data_plane.get() {
-            data_plane.shed_clients(limit).await;
+            data_plane.drain_clients(limit).await;
         }
     }
 

@@ -22,7 +22,7 @@ pub enum ServingState {
 impl fmt::Display for ServingState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Open { incarnation } => write!(f, "serving clients as origin {incarnation}"),
+            Self::Open { incarnation } => write!(f, "serving clients as incarnation {incarnation}"),
             Self::Closed { reason } => write!(f, "not serving clients: {reason}"),
         }
     }

@@ -72,7 +72,7 @@ impl DataPlaneControl for BlockRecorder {
         ready(Ok(0)).boxed()
     }
     fn set_initial_level(&self, _: u32) {}
-    fn set_write_budget(&self, _: u64) {}
+    fn set_disk_quota(&self, _: u64) {}
     fn refuses_puts(&self) -> bool {
         false
     }
@@ -82,7 +82,7 @@ impl DataPlaneControl for BlockRecorder {
     fn close_frontends(&self) -> BoxFuture<'_, ()> {
         ready(()).boxed()
     }
-    fn shed_clients(&self, _: Duration) -> BoxFuture<'_, ()> {
+    fn drain_clients(&self, _: Duration) -> BoxFuture<'_, ()> {
         ready(()).boxed()
     }
 }

@@ -267,7 +267,7 @@ impl Maintenance {
         // leadership.
         let budget = write_budget(threshold, &voter_usage).min(own_budget);
         if let Some(data_plane) = context.data_plane.get() {
-            data_plane.set_write_budget(budget);
+            data_plane.set_disk_quota(budget);
         }
         let wanted = disk_monitor.refuses_puts() || budget == 0;
         let current = consensus.with_machine(|machine| machine.server().puts_refused);

@@ -107,11 +107,9 @@ async fn writing_a_vote_does_not_reset_the_write_progress() {
     };
     let reply = consensus.inbound().vote(request).await.expect("raft runs");
     assert!(reply.granted, "{reply:?}");
-    eventually("Raft tells of the vote alone", || {
-        match consensus.flushed() {
-            flushed if flushed != last => Ok(()),
-            flushed => Err(format!("{flushed:?}")),
-        }
+    eventually("Raft reports only the vote", || match consensus.flushed() {
+        flushed if flushed != last => Ok(()),
+        flushed => Err(format!("{flushed:?}")),
     })
     .await;
     assert_eq!(consensus.write_progress(), last);
@@ -184,9 +182,11 @@ async fn leadership_is_transferred_on_request() {
         .transfer_leader(NodeId(transferee))
         .await
         .expect("the node is the leader");
-    eventually("heir that leads", || match cluster.roles()[&transferee] {
-        Role::Leader { .. } => Ok(()),
-        _ => Err(format!("{:?}", cluster.roles())),
+    eventually("the transferee leads", || {
+        match cluster.roles()[&transferee] {
+            Role::Leader { .. } => Ok(()),
+            _ => Err(format!("{:?}", cluster.roles())),
+        }
     })
     .await;
     let refused = cluster.node(old).consensus.transfer_leader(NodeId(9)).await;
@@ -261,7 +261,7 @@ async fn campaign_now_elects_a_follower_after_the_leader_stops() {
         _ => Err(format!("{:?}", cluster.roles())),
     })
     .await;
-    println!("leads {:?} after it stood", start.elapsed());
+    println!("leads {:?} after it campaigned", start.elapsed());
     let index = cluster.put(1).await;
     cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;

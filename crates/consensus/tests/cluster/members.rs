@@ -82,7 +82,7 @@ async fn a_dead_voter_is_replaced_in_one_change() {
         .add_learner(member(4))
         .await
         .expect("the learner is added");
-    eventually("learner that is level", || {
+    eventually("the learner has caught up", || {
         let metrics = consensus.metrics();
         let caught_up = metrics.peers.iter().any(|peer| {
             peer.node == NodeId(4) && peer.matched.is_some() && peer.matched == metrics.last_log

@@ -313,7 +313,7 @@ impl NodeContext {
     /// Returns the incident counts to report to a leader. The start of a drain and the start of a shutdown each count
     /// as one incident.
     pub(crate) fn incidents(&self) -> IncidentReport {
-        let undelivered = std::mem::take(&mut self.sessions.lock().undelivered_leases);
+        let undelivered = std::mem::take(&mut self.sessions.lock().undelivered_message_queues);
         let mut incidents = self.incidents.lock();
         undelivered
             .into_iter()

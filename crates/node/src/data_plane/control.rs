@@ -69,7 +69,7 @@ impl DataPlaneControl for DataPlane {
         self.0.initial_level.store(level, Ordering::Relaxed);
     }
 
-    fn set_write_budget(&self, bytes: u64) {
+    fn set_disk_quota(&self, bytes: u64) {
         self.0.disk_quota.set(bytes);
     }
 
@@ -85,7 +85,7 @@ impl DataPlaneControl for DataPlane {
         Box::pin(self.close_sessions(CLOSE_SESSIONS_TIMEOUT))
     }
 
-    fn shed_clients(&self, timeout: Duration) -> BoxFuture<'_, ()> {
+    fn drain_clients(&self, timeout: Duration) -> BoxFuture<'_, ()> {
         Box::pin(self.drain_clients(timeout))
     }
 }

@@ -145,7 +145,7 @@ impl SessionTable {
         let now = entry.now;
         let Some(session) = self.sessions.get_mut(&id) else {
             if let CommandStatus::Reply(command_reply) = status {
-                self.undelivered_leases
+                self.undelivered_message_queues
                     .extend(leased_queue(command_reply, entry.machine));
             }
             return;
@@ -235,7 +235,7 @@ impl SessionTable {
             }
             self.mark_dirty(id);
         } else {
-            self.undelivered_leases
+            self.undelivered_message_queues
                 .extend(leased_queue(command_reply, entry.machine));
         }
     }

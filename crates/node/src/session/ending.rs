@@ -96,7 +96,7 @@ impl SessionTable {
         if session.is_reading() {
             self.active_reads.retain(|(_, reader, _)| *reader != id);
         }
-        self.undelivered_leases
+        self.undelivered_message_queues
             .extend(session.withheld_lease_queue());
         if session.is_replicated {
             let orphans = cause == EndCause::ByCluster

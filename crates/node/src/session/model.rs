@@ -451,7 +451,7 @@ impl Clone for ModelSessionTable {
         new.drain = old.drain;
         new.refuses_clients = old.refuses_clients;
         new.puts_refused = old.puts_refused;
-        new.undelivered_leases = old.undelivered_leases.clone();
+        new.undelivered_message_queues = old.undelivered_message_queues.clone();
         new.api_sessions = old.api_sessions;
         new.remote_sessions = old.remote_sessions;
         new.last_other_work = old.last_other_work;

@@ -49,7 +49,7 @@ pub(crate) struct SessionTable {
     pub(crate) metrics: NodeMetrics,
     /// The queues in which a pull leased messages that its client never received, because the session ended first. They
     /// stay here until they are reported as incidents (ADR 0015).
-    pub(crate) undelivered_leases: BTreeSet<TubeName>,
+    pub(crate) undelivered_message_queues: BTreeSet<TubeName>,
     /// beanstalkd's drain mode (SIGUSR1), in which puts get `DRAINING`. It is independent of `drain`.
     pub(crate) drain_mode: bool,
     /// A copy of the replicated flag that makes all nodes refuse puts while disk space is low.
@@ -99,7 +99,7 @@ impl SessionTable {
             outbound: Outbound::new(budget),
             counters: Counters::default(),
             metrics: NodeMetrics::default(),
-            undelivered_leases: BTreeSet::new(),
+            undelivered_message_queues: BTreeSet::new(),
             drain_mode: false,
             puts_refused: false,
             shutting_down: false,

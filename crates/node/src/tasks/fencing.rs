@@ -48,7 +48,7 @@ pub(crate) async fn open_incarnations(
                 node: context.node_id,
                 epoch,
             };
-            info!(origin = %incarnation, "opening origin");
+            info!(origin = %incarnation, "opening an incarnation");
             context.with_sessions(|sessions| {
                 if sessions.phase() == Phase::Fenced && context.block_reason.borrow().is_none() {
                     sessions.begin_opening(incarnation);

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The maximum number of batches of reads that are served concurrently. Each has its own read index request.
-const BATCHES_IN_FLIGHT_MAX: usize = 4;
+const READ_BATCHES_IN_FLIGHT_MAX: usize = 4;
 /// The timeout of one read index request.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
@@ -36,7 +36,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// Takes reads from the queue and serves them in batches, until the data plane shuts down.
 pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts) {
-    let permits = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT_MAX));
+    let permits = Arc::new(Semaphore::new(READ_BATCHES_IN_FLIGHT_MAX));
     loop {
         context.reads.wakeup.notified().await;
         let reads = serve_local_reads(&context, &running, context.reads.take());

@@ -135,7 +135,7 @@ fn status_and_errors_say_why_a_member_is_unreachable() {
             let _ = client.write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n");
         }
     });
-    cluster.wait("that is told apart", |cluster| {
+    cluster.wait("the condition is reported", |cluster| {
         why_absent(cluster, via, victim)?
             .contains("not a Trellis peer port")
             .then_some(())

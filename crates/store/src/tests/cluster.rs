@@ -111,7 +111,7 @@ impl Cluster {
             leaders
                 .max()
                 .map(|(_, id)| id)
-                .ok_or_else(|| "nobody leads".into())
+                .ok_or_else(|| "there is no leader".into())
         })
         .await
     }

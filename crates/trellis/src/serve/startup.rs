@@ -198,7 +198,7 @@ pub(super) async fn run(
 fn boot_failure(error: BootError) -> Failure {
     let exit = match &error {
         BootError::Members(_) | BootError::NameMismatch { .. } => Exit::Config,
-        BootError::ListenAddress { .. } => Exit::System,
+        BootError::Listen { .. } => Exit::System,
         BootError::Consensus(BuildError::UnsupportedLevel(_)) => Exit::Incompatible,
         BootError::Identity(_) | BootError::Consensus(_) => Exit::Disk,
     };

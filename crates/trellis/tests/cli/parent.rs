@@ -24,10 +24,7 @@ fn eventually(mut condition: impl FnMut() -> bool) -> bool {
 
 #[test]
 fn a_node_that_switched_user_stops_with_its_parent() {
-    // Only root can switch to another user.
-    if !geteuid().is_root() {
-        return;
-    }
+    assert!(geteuid().is_root(), "only root can switch to another user");
     // `TMPDIR` may be inaccessible to the other user.
     let dir = tempfile::tempdir_in("/tmp").expect("a directory");
     fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).expect("our directory");

@@ -389,7 +389,7 @@ mod tests {
         assert!(!was_not_executed(&Status::deadline_exceeded("no answer")));
         assert!(!was_not_executed(&Status::data_loss("no beginning")));
         assert!(was_not_executed(&Status::unavailable(
-            "it serves nobody now"
+            "it is not serving clients"
         )));
     }
 

@@ -276,7 +276,10 @@ fn a_lease_that_commits_after_its_request_timed_out_is_an_incident() {
         let (mut fixture, _) = pull_in_flight(lease);
         fixture.advance(COMMIT_TIMEOUT.as_millis() as u64);
         fixture.commit_all();
-        assert_eq!(fixture.table.undelivered_leases.len(), usize::from(lease));
+        assert_eq!(
+            fixture.table.undelivered_message_queues.len(),
+            usize::from(lease)
+        );
     }
 }
 
@@ -290,7 +293,7 @@ fn a_lease_that_is_still_withheld_when_its_request_ends_is_an_incident() {
         }
         fixture.disconnect(&client);
         assert_eq!(
-            fixture.table.undelivered_leases.len(),
+            fixture.table.undelivered_message_queues.len(),
             usize::from(withheld)
         );
     }

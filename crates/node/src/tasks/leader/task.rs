@@ -335,7 +335,7 @@ impl LeaderTask {
             ProposalKind::Batches(incarnations) => {
                 self.batcher.on_entry_completed();
                 if let Err(error) = result {
-                    debug!(error, "proposal failed; its origins will resend");
+                    debug!(error, "proposal failed; its nodes will resend");
                     let affected: Vec<u64> = self
                         .streams
                         .iter()
@@ -365,7 +365,7 @@ impl LeaderTask {
                     }
                 }
                 // The next check proposes the commands again.
-                Err(error) => debug!(error, "cannot update the state of origins"),
+                Err(error) => debug!(error, "cannot update the state of incarnations"),
             },
             ProposalKind::Commands(done) => {
                 if let Err(error) = &result {
