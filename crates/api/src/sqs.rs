@@ -117,7 +117,8 @@ pub fn default_policy(name: &TubeName, has_jobs: bool) -> Policy {
 }
 
 /// Adapts an existing policy to SQS: no retry delay, fair keys, and ordered keys for a FIFO name. Retries are unlimited
-/// unless there is a dead-letter queue. The other limits, the retention and the dead-letter queue are kept.
+/// unless there is a dead-letter queue, and `exhausted` becomes `Bury`. The other limits, the retention and the
+/// dead-letter queue are kept.
 pub fn converted_policy(name: &TubeName, policy: Policy, has_dead_letter_queue: bool) -> Policy {
     Policy {
         max_retries: policy.max_retries.filter(|_| has_dead_letter_queue),

@@ -407,7 +407,8 @@ impl LocalQueues {
     /// Ensures that the cluster is at the feature level that `command` requires.
     ///
     /// The level is raised for commands that can be the first to need it, such as creating a queue. Any other command
-    /// fails as if its queue did not exist, because there are no managed queues below feature level 2.
+    /// fails as if its queue did not exist, because there are no managed queues below feature level 2. To get a better
+    /// error for a higher level, the caller must check that level first.
     async fn require_level(&self, node: &Node, command: &Command) -> Result<(), Problem> {
         let level = command.level();
         let is_reached = || node.data_plane().with_machine(Machine::feature_level) >= Some(level);

@@ -278,7 +278,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Builds the error for a write that failed after the checks passed. It first tries to delete a newly created
-    /// dead-letter queue that is still `unused`. The error says which changes remain.
+    /// dead-letter queue that is still `unused`. The error says which changes were already made.
     fn on_write_failed(&self, error: ClientError, done: usize, unused: Option<&str>) -> Failure {
         let name = &self.queues[done].name;
         let mut failure = match error.has_code(Code::Conflict) && self.only_new {

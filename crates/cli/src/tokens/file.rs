@@ -102,7 +102,7 @@ fn parse(text: &str) -> Result<Vec<Entry>, String> {
         .ok_or_else(|| "each [[token]] needs an id, a name and rights".to_owned())
 }
 
-/// Returns the text without the entry `id`. Other entries and comments are unchanged.
+/// Returns the text without the entry `id`. Other entries, and comments outside this one, are unchanged.
 fn remove_entry(text: &str, entries: &[Entry], id: &str) -> Result<String, String> {
     let mut text = text.to_owned();
     for entry in entries.iter().rev().filter(|entry| entry.id == id) {

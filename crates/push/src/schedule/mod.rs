@@ -125,7 +125,7 @@ impl MessageTemplate {
 
     /// Returns the decoded body.
     pub fn body(&self) -> Bytes {
-        // [`Self::new`] encoded the text, so it is valid base64.
+        // `new` encoded the text, so it is valid base64.
         STANDARD.decode(&self.body).unwrap_or_default().into()
     }
 }

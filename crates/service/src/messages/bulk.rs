@@ -245,8 +245,9 @@ pub async fn act_on_selection(
     Ok(done)
 }
 
-/// Checks that all selected messages fit into their target queues. This runs before the first step of an action that
-/// takes several, so that it is refused up front instead of halfway.
+/// Checks that the selected messages fit into their target queues. This runs before the first step of an action that
+/// takes several, so that it is refused up front instead of halfway. Only the messages found within [`SEARCH_TIMEOUT`]
+/// are counted.
 async fn check_targets(
     local: &LocalQueues,
     mut selection: Selection,

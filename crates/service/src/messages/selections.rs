@@ -206,8 +206,8 @@ impl Selection {
         Self::new(local, queue, None, Filter::default(), false).await
     }
 
-    /// Selects the dead messages of a queue. With `include_foreign`, it also selects the dead letters that the queue
-    /// holds for other queues.
+    /// Selects the dead messages of a queue. With `include_foreign`, it selects dead letters in any state instead,
+    /// including those that the queue holds for other queues. A message that was only buried is then not selected.
     pub(crate) async fn of_dead(
         local: &LocalQueues,
         queue: &TubeName,

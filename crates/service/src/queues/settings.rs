@@ -164,7 +164,8 @@ async fn change(
     )
 }
 
-/// Reads, modifies and writes a queue's policy and annotations. It retries after a concurrent change.
+/// Reads, modifies and writes a queue's policy and annotations. After a concurrent change it tries again, up to
+/// [`ATTEMPTS_MAX`] attempts in all.
 pub(crate) async fn update(
     local: &LocalQueues,
     name: &TubeName,

@@ -178,7 +178,7 @@ impl Forwarding<'_> {
                 link::receive_response(incoming, permit).await?
             }
         };
-        // A group at feature level 2 responds with an empty 404 to a route that it lacks.
+        // A group that runs an earlier release responds with an empty 404 to a route that it lacks.
         if response.status() == StatusCode::NOT_FOUND
             && response.body().is_empty()
             && self.raw.method != Method::HEAD
