@@ -83,7 +83,7 @@ pub(super) const FAULTS: &[FaultDefinition] = &[
     fault(39, "read error while a lagging follower catches up", &["a_leader_that_cannot_read_its_log_stops_and_another_serves_the_lagging_follower", "an_append_with_a_gap_is_rejected_and_stops_the_node"]),
     fault(40, "members added, removed, replaced under load", &["a_replacement_completes_after_the_leader_dies", "a_leader_that_finds_a_joint_membership_completes_it", "a_new_node_and_a_replacement_do_not_wait_for_each_other", "two_dead_voters_of_five_are_replaced_one_after_the_other"]),
     fault(41, "a removed node comes back", &["a_removed_node_stops"]),
-    fault(42, "a wiped node comes back", &["an_empty_disk_comes_back_under_a_new_id_in_place_of_the_dead_one"]),
+    fault(42, "a wiped node comes back", &["a_wiped_node_gets_a_new_id_and_replaces_the_dead_voter"]),
     fault(43, "rolling restart", &["a_cluster_survives_the_restart_of_any_and_of_all"]),
     fault(44, "rolling upgrade and mixed versions", &["release_1a58b01_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load", "an_upgraded_cluster_keeps_its_level_until_the_upgrade_is_finished", "the_level_rises_only_if_all_support_it_and_no_node_is_joining", "apply_stops_before_an_unsupported_feature_level", "the_feature_level_is_never_lowered"]),
     fault(45, "snapshot install under load, purge racing with it", &["a_node_that_needs_purged_entries_gets_a_snapshot_and_keeps_it", "a_snapshot_built_under_load_lets_the_log_be_purged_up_to_it"]),

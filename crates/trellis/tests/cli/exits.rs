@@ -355,7 +355,8 @@ fn after_sigusr1_a_node_refuses_puts_but_serves_reserves() {
 
 fn wait_until_puts_are_refused(client: &mut TcpStream) {
     wait_until("puts are refused", || {
-        send(client, "put 0 0 60 1\r\nb\r\n");
+        // A put that arrives before the signal succeeds. The delay keeps its job from a later reserve.
+        send(client, "put 0 3600 60 1\r\nb\r\n");
         let mut reply = [0; 10];
         client.read_exact(&mut reply).expect("a reply");
         if &reply == b"DRAINING\r\n" {
