@@ -15,7 +15,7 @@ use serde_json::Value;
 use trellis_testkit::{
     Client, Roles,
     admin::{get, status},
-    process::{Cluster, trellis_binary},
+    process::Cluster,
     repository_path, wait_until,
 };
 use trellis_types::TubeName;
