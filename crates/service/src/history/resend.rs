@@ -20,9 +20,9 @@ use crate::{context::Context, idempotency::request_id, local::StateView, message
 
 pub(crate) async fn resend(
     cx: &Context<'_>,
-    idempotency_key: Request<routes::ResendMessage>,
+    request: Request<routes::ResendMessage>,
 ) -> Result<SentMessages, Problem> {
-    let (queue, id) = idempotency_key.path;
+    let (queue, id) = request.path;
     let job = parse_id("id", &id)?;
     let id = message_id(job);
     let idempotency_key = request_id(cx, "resend", id.as_bytes())?;

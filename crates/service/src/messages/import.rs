@@ -24,11 +24,11 @@ const COUNT_MAX: u32 = i32::MAX as u32;
 
 pub(crate) async fn import(
     cx: &Context<'_>,
-    idempotency_key: Request<routes::ImportMessages>,
+    request: Request<routes::ImportMessages>,
 ) -> Result<SentMessages, Problem> {
     let Request {
         path: queue, body, ..
-    } = idempotency_key;
+    } = request;
     let idempotency_key = request_id(cx, "import", &cx.raw.body)?;
     let messages = body
         .messages

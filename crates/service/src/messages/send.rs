@@ -27,11 +27,11 @@ const DEDUP_WINDOW_SECONDS_MAX: u32 = 24 * 3_600;
 
 pub(crate) async fn send(
     cx: &Context<'_>,
-    idempotency_key: Request<routes::SendMessages>,
+    request: Request<routes::SendMessages>,
 ) -> Result<SentMessages, Problem> {
     let Request {
         path: queue, body, ..
-    } = idempotency_key;
+    } = request;
     let idempotency_key = request_id(cx, "send", &cx.raw.body)?;
     let messages = body.into_messages()?;
     if messages.len() > limits::MESSAGES_PER_COMMAND_MAX {
