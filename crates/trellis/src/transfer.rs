@@ -15,15 +15,15 @@ mod live;
 mod progress_file;
 mod report;
 mod rows;
+mod sink;
 mod source;
-mod target;
 
 use crate::{
     args::{ExportArgs, ImportArgs},
     exit::{Exit, Failure},
 };
+use sink::to_binlog;
 use source::{backup_file, binlog_dir};
-use target::to_binlog;
 
 /// Runs `trellis import` from a server, a binlog directory or a backup.
 pub(crate) fn import(args: &ImportArgs) -> Result<(), Failure> {

@@ -24,7 +24,7 @@ use super::{
     job::Job,
     progress_file::ProgressFile,
     report::{Report, duration_text, with_commas},
-    target::server::{PutOutcome, Target},
+    sink::server::{PutOutcome, Target},
 };
 use crate::{
     exit::{Exit, Failure},

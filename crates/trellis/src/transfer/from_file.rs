@@ -25,13 +25,13 @@ use super::{
     job::Job,
     progress_file::ProgressFile,
     report::job_count_text,
+    sink::{api, queues::RestorePlan, server::Target, to_backup},
     source::{
         bodies::{BodyPosition, BodyReader},
         file::{FileSource, count_by_state},
         managed::ManagedMetadata,
         server::JobCounts,
     },
-    target::{api, queues::RestorePlan, server::Target, to_backup},
 };
 use crate::{
     args::ImportArgs,

@@ -21,8 +21,8 @@ use super::{
     job::{Job, PendingMove},
     progress_file::ProgressFile,
     report::{job_count_text, print_dry_run},
+    sink::server::Target,
     source::server::{JobCounts, Source, SourceTube},
-    target::server::Target,
 };
 use crate::{
     args::ImportArgs,
