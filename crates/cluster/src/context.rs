@@ -112,7 +112,7 @@ pub struct ClusterContext {
     pub(crate) waiting_learners: Mutex<Vec<String>>,
     /// Tracks requests and support for the next feature level.
     pub(crate) upgrade: UpgradeTracker,
-    /// Serializes membership changes on the leader.
+    /// Serializes membership changes on the leader. The layer above also holds it while it changes the routing table.
     pub change_lock: tokio::sync::Mutex<()>,
 
     /// The IDs and names of the voters that were low on disk space at the last check.

@@ -28,19 +28,22 @@
 //!    `initial_members` or `join` find a cluster that lists this name under another ID, so it binds itself and asks to
 //!    join.
 //! 2. The leader refuses until the old node is *dead*: it is unreachable, and its incarnation, which owns its client
-//!    sessions, has expired. The new node keeps retrying.
+//!    sessions, has ended. That normally takes one node lease. The new node keeps retrying.
 //! 3. The leader adds the new node as a learner, and Raft replicates the log or a snapshot to it.
 //! 4. When the learner has caught up and the other voters are live, one joint configuration change promotes it and
 //!    removes the dead voter.
 //! 5. The leader *retires* the old ID. If the old node ever returns, it learns of this and stops.
 //!
 //! An unreachable voter is never removed unless a replacement arrives or an operator asks. A node with a new name joins
-//! in the same way, but needs the `join` setting or an invitation. See `membership`.
+//! in the same way, but needs the `join` setting or an invitation. Every change needs a leader, so a majority of voters
+//! must be running. See `bootstrap` for the new node's side, and `membership` for the leader's.
 //!
 //! # Every start
 //!
 //! Before it runs Raft, a node checks with its peers that it has not been removed, that its data directory is not a
 //! stale copy, and that no other process uses its ID. See `startup`.
+//!
+//! # Structure
 //!
 //! The decisions are functions without I/O or a clock, which have unit tests. The tasks around them gather the inputs,
 //! carry out one decision, and repeat. See design 12 and 13, and ADR 0006.

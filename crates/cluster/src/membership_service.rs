@@ -20,7 +20,8 @@ use crate::{
     startup::{duplicate, hello::DurableProgress, missing},
 };
 
-/// The part of the `Peer` service that does not need the data plane.
+/// The membership and health calls of the `Peer` service. The `node` crate implements that service, and delegates these
+/// calls here.
 pub struct MembershipService {
     context: Arc<ClusterContext>,
 }

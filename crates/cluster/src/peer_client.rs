@@ -38,7 +38,8 @@ pub(crate) enum ForwardError {
 
 /// Makes one call on the control channel to `address`, and waits up to `limit` for the response.
 ///
-/// `node` is the member that is expected there. With the default ID, any node may respond.
+/// `node` is the member that is expected there. The default ID names no member, and works only for methods that
+/// `IdentityGuard` exempts from its check of the receiver, such as `Hello` and `Join`.
 pub(crate) async fn call<T, F>(
     peers: &Peers,
     node: NodeId,
@@ -141,8 +142,8 @@ pub(crate) fn describe_rpc_error(status: &Status) -> String {
 mod tests {
     use super::*;
 
-    /// The status imitates one from `IdentityGuard`. The membership integration tests cover errors of the operating
-    /// system.
+    /// The status imitates one from `IdentityGuard`. The tests in `crates/node/tests/node/health.rs` cover errors of
+    /// the operating system.
     #[test]
     fn a_rejection_by_another_cluster_names_that_cluster() {
         let describe = |cluster: ClusterId| {

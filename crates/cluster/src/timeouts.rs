@@ -4,15 +4,16 @@
 //!
 //! - A follower suspects a silent leader first, in a fast election. The leader then stops considering itself valid,
 //!   before its followers stop considering it active.
-//! - A member whose reports are missing is first contacted, then no longer live for the leader, and then no longer live
-//!   for the other nodes. Its disk space remains valid the longest.
+//! - A member whose reports are missing is first contacted. Its last report then stops showing that it is live, first
+//!   for promotions and log retention, and later for the status. Its disk space remains valid the longest.
 //! - A leadership transfer fits within a membership change, because removing the leader includes one.
 //!
 //! The node lease, after which an unreachable node loses its sessions, is a setting of the data plane.
 
 use std::time::Duration;
 
-/// After this time without contact, three heartbeats, a follower agrees in a fast election that the leader is gone.
+/// After this time without contact, three heartbeats by default, a follower agrees in a fast election that the leader
+/// is gone.
 pub(crate) const LEADER_SILENCE_THRESHOLD: Duration = Duration::from_millis(300);
 
 /// A leader is valid only if a majority has acknowledged it within this time (design 7.5).

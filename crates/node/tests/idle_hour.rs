@@ -27,7 +27,7 @@ struct IdleCluster {
     /// A client of the leader that has reserved job 1.
     holder: Client,
     leader: u64,
-    /// A node other than the leader, which has no client.
+    /// A follower that has no client.
     follower: u64,
     /// The earliest time, on the test's clock, at which job 1 may become ready. The next field is the same for job 2.
     ttr_ends_at: Instant,

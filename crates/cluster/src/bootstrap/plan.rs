@@ -9,7 +9,8 @@
 //!   invitation.
 //! - If no peer has a log, the initial member with the smallest name, the *initializer*, creates the cluster once all
 //!   the others respond. They wait for it.
-//! - A node that is configured with no peers creates a single-node cluster.
+//! - A node that is configured with no peers creates a single-node cluster, unless an existing cluster is looking for a
+//!   member with its name at its address (`startup::missing`).
 //!
 //! Invariants:
 //! - Every initial member is *bound*, that is, has synced the cluster ID to its disk, before the first log entry is

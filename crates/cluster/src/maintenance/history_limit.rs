@@ -1,7 +1,8 @@
 //! The leader's maintenance of message history (ADR 0019).
 //!
-//! The leader limits history to the disk space that jobs do not need. It also records the cluster ID in the state
-//! machine, which marks a gap in the history when a restore or recovery has changed that ID.
+//! The leader limits history to the disk space that jobs do not need. From feature level 3, if a managed queue exists,
+//! it also records the cluster ID in the state machine, which marks a gap in the history when a restore or recovery has
+//! changed that ID.
 
 use std::{
     collections::BTreeMap,
@@ -100,9 +101,9 @@ impl HistoryLimiter {
 
 /// Returns a new history limit, unless `current_limit` still suits these disks.
 ///
-/// The *spare space* is the smallest free space above the threshold, minus the size of the jobs' bodies. History
-/// therefore shrinks as jobs fill a disk, is gone before a put is refused, and leaves space for a snapshot. A new limit
-/// is three quarters of the allowed size, so that small changes in free space do not change it again.
+/// The *spare space* is the smallest free space above 1.25 times the threshold, minus the size of the jobs' bodies.
+/// History therefore shrinks as jobs fill a disk, is gone before a put is refused, and leaves space for a snapshot. A
+/// new limit is three quarters of the allowed size, so that small changes in free space do not change it again.
 fn new_limit(
     threshold: DiskThreshold,
     disks: &[DiskSpace],

@@ -223,7 +223,7 @@ pub(crate) async fn watch_feature_level(context: Arc<ClusterContext>, consensus:
 }
 
 /// While the node has no leader, periodically asks its peers whether it has been removed or superseded by another
-/// process. If so, it stops the node and returns.
+/// process. If so, it stops the node and returns. A node that still has no log entry tries to join its cluster instead.
 pub(crate) async fn watch_for_removal(context: Arc<ClusterContext>, consensus: Consensus) {
     loop {
         sleep(REMOVAL_CHECK_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! Administrative commands that list, add, replace and remove groups, and place tubes.
+//! Administrative commands that add, replace and remove groups, and place tubes.
 //!
 //! Any node accepts a change and forwards it to the leader of group 0, which executes it. The exception is a
 //! replacement of group 0, which the leader of the receiving node's own group executes.

@@ -3,7 +3,7 @@
 //! If this node stalls, a reply with a job from another group can sit in its buffers. After a few seconds without
 //! contact, that group ends the session and may give the job to another client. If the reserve was sent more than
 //! [`TRUSTED_AGE_MAX`] ago, the router therefore delivers the job only after the group confirms that the session still
-//! has a reservation. Otherwise it repeats the reserve.
+//! has a reservation. If the session has none, the router repeats the reserve.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,6 @@
 //! The router of one client connection in a sharded cluster. It makes the client's sessions in several groups behave
-//! like one session on one server.
+//! like one session on one server. [`groups`](crate::groups) defines the terms *group*, *home group* and *group
+//! session*.
 //!
 //! The router keeps the connection's state (used tube, watch list and reserved jobs) and a pipeline with one [`Slot`]
 //! per request. [`Router::drive`] starts the queued requests in order. Each is answered locally, sent to the group that

@@ -1,8 +1,8 @@
 //! Communication between nodes of different groups.
 //!
 //! A *link* is one gRPC stream that multiplexes the group sessions of many clients. `client` and `server` are its two
-//! ends, and `codec` is its format. `session` implements a group session, both behind a link and in the home group.
-//! `forward` carries HTTP API traffic, and `grpc` receives all incoming calls.
+//! ends, `codec` is its format, and `pool` holds a node's outgoing links. `session` implements a group session, both
+//! behind a link and in the home group. `forward` carries HTTP API traffic, and `grpc` receives all incoming calls.
 
 pub(super) mod client;
 mod codec;
