@@ -44,7 +44,7 @@ pub(super) struct StateContext {
     pub(super) pins: PinCounts,
     pub(super) dirty: Mutex<DirtySet>,
     pub(super) queue: Mutex<WindowQueue>,
-    /// Notified when `queue` changes, or when the threads should check whether to stop.
+    /// Notified when a window is queued or written, when an install starts or ends, and when the threads should stop.
     pub(super) queue_changed: Condvar,
     /// Wakes `apply`, which waits asynchronously, when the writer has made space for another window.
     pub(super) capacity_available: Notify,
