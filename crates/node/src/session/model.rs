@@ -435,33 +435,39 @@ impl Clone for ModelSessionTable {
             .map(|(id, session)| (*id, session.fork(copy.new_reply_queue(*id))))
             .collect();
         let pending_closes = old.fork_pending_closes(|id| copy.new_reply_queue(id));
-        let new = &mut copy.table;
-        new.phase = old.phase;
-        new.sessions = sessions;
-        new.last_connection_id = old.last_connection_id;
-        new.outbound.batches = old.outbound.batches.clone();
-        new.outbound.tubes = old.outbound.tubes.clone();
-        new.outbound
-            .budget
-            .charge(old.outbound.batches.budget_bytes());
-        new.counters = old.counters;
-        new.metrics = old.metrics.clone();
-        new.drain_mode = old.drain_mode;
-        new.shutting_down = old.shutting_down;
-        new.drain = old.drain;
-        new.refuses_clients = old.refuses_clients;
-        new.puts_refused = old.puts_refused;
-        new.undelivered_message_queues = old.undelivered_message_queues.clone();
-        new.api_sessions = old.api_sessions;
-        new.remote_sessions = old.remote_sessions;
-        new.last_other_work = old.last_other_work;
-        new.throttled_kicks = old.throttled_kicks.clone();
-        new.active_reads = old.active_reads.clone();
-        new.dirty_sessions = old.dirty_sessions.clone();
-        new.delivery = old.delivery.clone();
-        new.pending_closes = pending_closes;
-        new.stream_resets = old.stream_resets;
-        new.forwarder_idle = old.forwarder_idle;
+        let mut outbound = copy.table.outbound;
+        outbound.batches = old.outbound.batches.clone();
+        outbound.tubes = old.outbound.tubes.clone();
+        outbound.budget.charge(old.outbound.batches.budget_bytes());
+        // A struct literal, so that a new field of the table does not compile until it is copied here.
+        copy.table = SessionTable {
+            phase: old.phase,
+            sessions,
+            last_connection_id: old.last_connection_id,
+            outbound,
+            counters: old.counters,
+            metrics: old.metrics.clone(),
+            undelivered_message_queues: old.undelivered_message_queues.clone(),
+            drain_mode: old.drain_mode,
+            puts_refused: old.puts_refused,
+            shutting_down: old.shutting_down,
+            drain: old.drain,
+            refuses_clients: old.refuses_clients,
+            orphan_ms: old.orphan_ms,
+            commit_timeout: old.commit_timeout,
+            connections_max: old.connections_max,
+            api_sessions: old.api_sessions,
+            remote_sessions: old.remote_sessions,
+            active_reads: old.active_reads.clone(),
+            last_other_work: old.last_other_work,
+            throttled_kicks: old.throttled_kicks.clone(),
+            dirty_sessions: old.dirty_sessions.clone(),
+            delivery: old.delivery.clone(),
+            pending_closes,
+            stream_resets: old.stream_resets,
+            forwarder_idle: old.forwarder_idle,
+            effects: copy.table.effects,
+        };
         copy
     }
 }
