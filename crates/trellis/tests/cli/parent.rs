@@ -5,22 +5,16 @@ use std::{
     net::TcpStream,
     os::unix::fs::PermissionsExt as _,
     process::{Command, Stdio},
-    thread,
     time::Duration,
 };
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
-use trellis_testkit::process::free_base_port;
+use trellis_testkit::{poll_until, process::free_base_port};
 
 use crate::process::{TRELLIS, serve_command};
 
-/// Returns whether `condition` becomes true within 30 s.
-fn eventually(mut condition: impl FnMut() -> bool) -> bool {
-    (0..600).any(|_| {
-        thread::sleep(Duration::from_millis(50));
-        condition()
-    })
-}
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[test]
 fn a_node_that_switched_user_stops_with_its_parent() {
@@ -41,12 +35,12 @@ fn a_node_that_switched_user_stops_with_its_parent() {
         let text = fs::read_to_string(data_dir.join("pid")).ok()?;
         Pid::from_raw(text.trim().parse().ok()?)
     };
-    eventually(|| read_pid().is_some());
-    let pid = read_pid();
+    let pid = poll_until(TIMEOUT, POLL_INTERVAL, || read_pid().ok_or("no pid file"));
     // Waiting closes the shell's input, which ends it.
     parent.wait().expect("the shell exits");
     let pid = pid.expect("the node started");
-    if !eventually(|| TcpStream::connect(("127.0.0.1", port)).is_err()) {
+    let is_refused = || TcpStream::connect(("127.0.0.1", port)).err().ok_or(());
+    if poll_until(TIMEOUT, POLL_INTERVAL, is_refused).is_err() {
         kill_process(pid, Signal::KILL).expect("the node is running");
         panic!("the node outlived its parent");
     }
