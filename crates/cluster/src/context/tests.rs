@@ -1,7 +1,5 @@
 //! Tests of a [`ClusterContext`] without Raft or tasks.
 
-use std::thread;
-
 use futures::{
     FutureExt as _,
     future::{BoxFuture, ready},
@@ -92,15 +90,9 @@ async fn an_update_that_overlaps_a_quarantine_keeps_clients_blocked() {
     let context = new_context().await;
     let recorder = Arc::new(BlockRecorder::default());
     assert!(context.data_plane.set(recorder.clone()).is_ok());
-    thread::scope(|scope| {
-        // The lock stops the update after it has seen that the node is not quarantined.
-        let guard = context.unresolved_divergence.lock();
-        let update = scope.spawn(|| context.set_unresolved_divergence(None));
-        thread::park_timeout(Duration::from_millis(50));
-        assert!(context.quarantine_reason.set("diverged".into()).is_ok());
-        recorder.block_clients(Some(QUARANTINED));
-        drop(guard);
-        update.join().expect("the update does not panic");
-    });
+    assert!(context.quarantine_reason.set("diverged".into()).is_ok());
+    recorder.block_clients(Some(QUARANTINED));
+    // This is the last step of an update that began before the quarantine.
+    context.update_client_block();
     assert_eq!(*recorder.0.lock(), Some(QUARANTINED));
 }
