@@ -371,7 +371,7 @@ async fn installing_a_snapshot_closes_the_sessions_of_the_node() {
     let (old_client, producer) = (cluster.client(lagging), cluster.client(leader));
     assert_eq!(old_client.call(put("x")).await, "inserted 1");
     cluster.isolate(lagging);
-    // Write so many entries that they cannot all be in flight to the isolated node already.
+    // Write more entries than can already be in flight to the isolated node.
     for _ in 0..300 {
         assert!(producer.call(put("y")).await.starts_with("inserted"));
     }

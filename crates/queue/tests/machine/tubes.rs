@@ -102,7 +102,7 @@ fn ending_an_incarnation_removes_its_references() {
         fixture.new_session(),
         fixture.new_session_on(incarnation(2, 1)),
     );
-    fixture.add_reference(remote, "his");
+    fixture.add_reference(remote, "remote-only");
     fixture.add_reference(remote, "shared");
     fixture.add_reference(local, "shared");
     fixture.apply_leader_command(LeaderCommand::ExpireIncarnation(incarnation(2, 1)));

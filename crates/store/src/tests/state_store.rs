@@ -35,8 +35,7 @@ fn a_restart_loads_the_applied_state() {
     assert_eq!(pinned.read().unwrap(), "letter 6");
 }
 
-/// So many jobs change in one window that rows are encoded before it closes. Later changes must replace those
-/// encodings.
+/// A window with many changed jobs encodes some rows before it closes. Later changes must replace those encodings.
 #[test]
 fn a_row_that_changes_after_early_encoding_is_encoded_again() {
     let dir = TestDir::with(long_windows);

@@ -38,7 +38,7 @@ fn a_large_kick_runs_in_chunks_and_gets_one_reply() {
         );
         // Another client's command runs between two chunks.
         let bob = fixture.connect();
-        fixture.send(&bob, [put("his")]);
+        fixture.send(&bob, [put("from-bob")]);
         fixture.send_batches();
         fixture.commit();
         assert_eq!(bob.take_replies().len(), 1, "chunk {chunk}");
@@ -115,7 +115,7 @@ fn a_large_kick_is_throttled_while_other_clients_are_active() {
     fixture.send(&ann, [Request::Kick { bound }]);
     // Bob's put is applied after the first chunk, which looks for buried jobs.
     fixture.send_batches();
-    fixture.send(&bob, [put("his")]);
+    fixture.send(&bob, [put("from-bob")]);
     fixture.send_batches();
     fixture.commit();
     assert_eq!(fixture.send_batches(), 1);

@@ -19,7 +19,7 @@ fn pipelined_puts_share_a_batch_and_are_answered_in_order() {
 fn commands_after_a_blocked_reserve_are_skipped_and_resubmitted() {
     let mut fixture = SessionFixture::new();
     let (ann, bob) = (fixture.connect(), fixture.connect());
-    fixture.send(&ann, [RESERVE, Request::Delete(JobId(1)), put("mine")]);
+    fixture.send(&ann, [RESERVE, Request::Delete(JobId(1)), put("from-ann")]);
     fixture.commit_all();
     assert_eq!(ann.take_replies(), [""; 0]);
     fixture.send(&ann, [Request::Touch(JobId(1))]);
@@ -28,7 +28,7 @@ fn commands_after_a_blocked_reserve_are_skipped_and_resubmitted() {
         0,
         "the session sends nothing while its reserve is blocked"
     );
-    fixture.send(&bob, [put("his")]);
+    fixture.send(&bob, [put("from-bob")]);
     fixture.commit_all();
     assert_eq!(
         ann.take_replies(),
@@ -40,9 +40,9 @@ fn commands_after_a_blocked_reserve_are_skipped_and_resubmitted() {
 fn later_commands_are_skipped_even_if_the_wait_ends_in_the_same_batch() {
     let mut fixture = SessionFixture::new();
     let (ann, bob) = (fixture.connect(), fixture.connect());
-    fixture.send(&ann, [RESERVE, put("mine")]);
+    fixture.send(&ann, [RESERVE, put("from-ann")]);
     // Bob's put ends Ann's wait within the batch, but her second put must not overtake the first, which was skipped.
-    fixture.send(&bob, [put("his")]);
+    fixture.send(&bob, [put("from-bob")]);
     fixture.send(&ann, [put("hers too")]);
     assert_eq!(fixture.send_batches(), 1);
     fixture.commit();

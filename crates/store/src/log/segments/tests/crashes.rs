@@ -47,7 +47,7 @@ fn the_last_write_is_atomic() {
     let dir = LogDir::new();
     let log = dir.open();
     put(&log, 0, b"x");
-    set_value(&log, "vote", b"for her");
+    set_value(&log, "vote", b"node #1");
     let (before, contents_before) = (dir.segment_files(), read_contents(&log));
     let ops = [
         LogOp::Put {
@@ -56,7 +56,7 @@ fn the_last_write_is_atomic() {
         },
         LogOp::SetValue {
             name: "vote",
-            value: b"for him".to_vec(),
+            value: b"node #2".to_vec(),
         },
         LogOp::Put {
             index: 2,

@@ -15,10 +15,10 @@ fn writes_are_readable_before_and_after_a_restart() {
         put(&log, index, &frame);
         expected.frames.insert(index, frame);
     }
-    set_value(&log, "vote", b"for her");
+    set_value(&log, "vote", b"node #1");
     expected
         .named_values
-        .insert("vote".into(), b"for her".to_vec());
+        .insert("vote".into(), b"node #1".to_vec());
     assert_eq!(read_contents(&log), expected);
     drop(log);
     assert_eq!(dir.contents(), expected);
