@@ -2,7 +2,7 @@
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use tokio::{net::TcpStream, time::sleep};
+use tokio::{net::TcpStream, runtime::Handle, time::sleep};
 use tokio_util::sync::CancellationToken;
 use trellis_tls::HandshakePool;
 
@@ -110,7 +110,8 @@ impl<B: NodeHandle> Admission<B> {
         match (self.handshakes.clone(), socket) {
             (Some(handshakes), Socket::Tcp(stream)) => {
                 let this = self.clone();
-                tokio::spawn(async move {
+                let runtime = self.context.tls_runtime.get().cloned();
+                runtime.unwrap_or_else(Handle::current).spawn(async move {
                     let handshake = handshakes.accept(stream);
                     match this.closed.run_until_cancelled(handshake).await {
                         Some(Ok(stream)) => {

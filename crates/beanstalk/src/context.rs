@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::{runtime::Handle, sync::Semaphore};
 use trellis_tls::{HandshakePool, RateLimitedLog};
 use trellis_types::AllowList;
 
@@ -36,6 +36,8 @@ pub(crate) struct FrontendContext {
     pub pending_headers: Arc<Semaphore>,
     /// See [`Frontend::with_tls`](crate::Frontend::with_tls).
     pub tls: OnceLock<HandshakePool>,
+    /// See [`Frontend::with_tls_runtime`](crate::Frontend::with_tls_runtime).
+    pub tls_runtime: OnceLock<Handle>,
     /// See [`FrontendSettings::body_bytes_max`].
     pub body_bytes_max: u32,
     /// See [`FrontendSettings::keep_alive`].
@@ -68,6 +70,7 @@ impl FrontendContext {
             proxies: settings.proxies.clone(),
             pending_headers: Arc::new(Semaphore::new(PENDING_HEADERS_MAX)),
             tls: OnceLock::new(),
+            tls_runtime: OnceLock::new(),
             body_bytes_max: settings.body_bytes_max,
             keep_alive: settings.keep_alive,
             reply_budget: MemoryBudget::new(

@@ -121,6 +121,13 @@ impl Frontend {
         self
     }
 
+    /// Serves TLS connections on `runtime` instead of the one that calls [`Self::run`]. Only the first call has an
+    /// effect.
+    pub fn with_tls_runtime(self, runtime: tokio::runtime::Handle) -> Self {
+        self.context.tls_runtime.get_or_init(|| runtime);
+        self
+    }
+
     /// Returns the addresses, including the ports that the system chose for port 0.
     pub fn addresses(&self) -> Vec<ListenAddress> {
         let inherited = self.inherited.iter().map(BoundSocket::listen);

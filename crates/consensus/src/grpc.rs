@@ -3,13 +3,14 @@
 use std::{
     future::Future,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::BoxStream};
 use tonic::{Code, Response, Status};
 use trellis_rpc::{
-    ChannelKind, PeerChannel, Peers,
+    ChannelKind, PeerChannel, Peers, StreamedCalls,
     pb::{self, raft_client::RaftClient},
 };
 
@@ -20,11 +21,15 @@ use crate::{Member, Transport, TransportError, TransportResult};
 #[derive(Clone)]
 pub struct GrpcTransport {
     peers: Peers,
+    heartbeats: Arc<StreamedCalls<pb::AppendRequest, pb::AppendReply>>,
 }
 
 impl GrpcTransport {
     pub fn new(peers: Peers) -> Self {
-        Self { peers }
+        Self {
+            peers,
+            heartbeats: Arc::default(),
+        }
     }
 
     /// Makes one gRPC call to the member `to`, on its channel of the given kind.
@@ -71,8 +76,13 @@ impl Transport for GrpcTransport {
         to: &Member,
         request: pb::AppendRequest,
     ) -> BoxFuture<'static, TransportResult<pb::AppendReply>> {
+        let (heartbeats, node) = (self.heartbeats.clone(), to.id);
         self.call_peer(to, ChannelKind::Heartbeat, move |mut client| async move {
-            client.heartbeat(request).await
+            let mut unary_client = client.clone();
+            let open = move |requests| async move { client.heartbeats(requests).await };
+            let unary = move |request| async move { unary_client.heartbeat(request).await };
+            let reply = heartbeats.call(node, request, open, unary).await;
+            reply.map(Response::new)
         })
     }
 

@@ -17,7 +17,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures::{
@@ -47,6 +47,7 @@ use crate::{
     },
     snapshot::receive::{self, DownloadState, SharedSpaceError},
     status::{missing_field, stopped_status},
+    time,
 };
 
 /// The receiving end of Raft's RPCs, independent of the transport. Clones share their state.
@@ -69,6 +70,8 @@ struct Inner {
     /// an interrupted one.
     download_state: Arc<tokio::sync::Mutex<DownloadState>>,
     snapshot_space_error: SharedSpaceError,
+    /// When this node last accepted a heartbeat.
+    last_heartbeat: Mutex<Option<Instant>>,
     /// See [`RaftInbound::report_idle_with`].
     is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
@@ -95,6 +98,7 @@ impl RaftInbound {
             state_diverged,
             applied,
             snapshot_stall_timeout,
+            last_heartbeat: Mutex::new(None),
             is_idle: OnceLock::new(),
         }))
     }
@@ -108,8 +112,13 @@ impl RaftInbound {
         self.0.running.store(running, Ordering::Release);
     }
 
-    /// Sets the function that returns whether no client of this node is waiting. Replies on an append stream report the
-    /// result, and the leader may delay commit notices to an idle follower. Only the first call has an effect.
+    pub(crate) fn has_heartbeat_within(&self, limit: Duration) -> bool {
+        let last = *self.0.last_heartbeat.lock();
+        last.is_some_and(|last| time::since(last) < limit)
+    }
+
+    /// Sets the function that returns whether the leader may delay commit notices to this node. Replies on an append
+    /// stream report the result. Only the first call has an effect.
     pub fn report_idle_with(&self, is_idle: impl Fn() -> bool + Send + Sync + 'static) {
         self.0.is_idle.get_or_init(|| Box::new(is_idle));
     }
@@ -217,6 +226,15 @@ impl RaftInbound {
     /// Such a reply promises nothing about the disk. Its `matched` only repeats a position that the leader has already
     /// learned from an append.
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
+        let received_at = time::now();
+        let reply = self.append_once(request).await?;
+        if matches!(reply.reply, Some(Reply::Accepted(_))) {
+            *self.0.last_heartbeat.lock() = Some(received_at);
+        }
+        Ok(reply)
+    }
+
+    async fn append_once(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
         let raft = self.running_raft()?;
         let request = self.check_request(decode_append_request(request)?).await?;
         let (vote, previous) = (request.vote, request.prev_log_id);

@@ -1,6 +1,6 @@
 //! The gRPC service for Raft messages.
 
-use futures::stream::BoxStream;
+use futures::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status, Streaming};
 use trellis_rpc::{
     GRPC_MESSAGE_BYTES_MAX,
@@ -26,6 +26,7 @@ impl RaftService {
 #[tonic::async_trait]
 impl pb::raft_server::Raft for RaftService {
     type AppendStream = BoxStream<'static, Result<pb::AppendReply, Status>>;
+    type HeartbeatsStream = BoxStream<'static, Result<pb::AppendReply, Status>>;
     type SnapshotStream = BoxStream<'static, Result<pb::SnapshotReply, Status>>;
 
     async fn append(
@@ -37,6 +38,18 @@ impl pb::raft_server::Raft for RaftService {
 
     async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> GrpcResult<pb::AppendReply> {
         Ok(Response::new(self.0.heartbeat(request.into_inner()).await?))
+    }
+
+    async fn heartbeats(
+        &self,
+        request: Request<Streaming<pb::AppendRequest>>,
+    ) -> GrpcResult<Self::HeartbeatsStream> {
+        let inbound = self.0.clone();
+        let replies = request.into_inner().then(move |request| {
+            let inbound = inbound.clone();
+            async move { inbound.heartbeat(request?).await }
+        });
+        Ok(Response::new(replies.boxed()))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> GrpcResult<pb::VoteReply> {

@@ -61,8 +61,7 @@ impl ConsensusSettings {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let (heartbeat, election_max) = (ms(self.heartbeat), ms(self.election_max));
         // `watchers::send_heartbeats` sends the heartbeats, so openraft's heartbeat interval only paces its tick, which
-        // runs about five times per interval. The tick only checks the election timeout, and a slower one wakes an idle
-        // node less often.
+        // runs about five times per interval. The tick only checks the election timeout.
         let slowed_interval = heartbeat
             .saturating_mul(TICK_SLOWDOWN_FACTOR)
             .min(ms(self.election_min) * 3 / 5);

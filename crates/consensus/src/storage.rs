@@ -94,6 +94,12 @@ pub trait StateStore: Send + Sync + 'static {
     /// index (design 10.2). This is called often, from any thread.
     fn log_flushed(&self, index: u64);
 
+    /// Returns false if the store learns of synced entries directly from the log. [`Self::log_flushed`] is then called
+    /// only at startup, which saves a task wakeup per entry.
+    fn needs_log_progress(&self) -> bool {
+        true
+    }
+
     /// Called when the leader lacks entries that this node knows to be committed. A durable store quarantines the node,
     /// so that an operator can recover them.
     fn on_lost_commits(&self, reason: &str) {

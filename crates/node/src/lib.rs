@@ -17,6 +17,7 @@
 mod boot;
 mod budget;
 mod clock;
+mod concurrency;
 mod context;
 mod counters;
 mod data_plane;
@@ -70,8 +71,8 @@ pub use serving_state::ServingState;
 pub use session::OpenSessionError;
 pub use session_handle::Session;
 pub use settings::{KeepReservations, NodeSettings, ReadConsistency};
-pub use tasks::apply::DataPlaneObserver;
-pub use trellis_consensus::{PinnedBody, blocking};
+pub use tasks::{apply::DataPlaneObserver, unused_tubes::UnusedTubes};
+pub use trellis_consensus::{PinnedBody, blocking, time};
 pub use trellis_rpc::pb::{
     ForwardedCaller, ForwardedChunk, ForwardedRequest, GrantedLeases, HttpHeader, WorkerDownstream,
     WorkerUpstream,

@@ -1,14 +1,17 @@
-//! Prometheus histograms of commit latency and entry size.
+//! Prometheus metrics of commit latency, entry size and read index requests.
 
 use std::time::Duration;
 
 use prometheus_client::{
-    metrics::histogram::{Histogram, exponential_buckets},
+    metrics::{
+        counter::Counter,
+        histogram::{Histogram, exponential_buckets},
+    },
     registry::{Registry, Unit},
 };
 use trellis_queue::{BatchStatus, Event};
 
-/// The histograms of the write path. Clones share them.
+/// The metrics of the data plane. Clones share them.
 #[derive(Clone, Debug)]
 pub struct NodeMetrics {
     /// For each batch of this node, the time from when its oldest command could first be submitted until this node
@@ -16,6 +19,8 @@ pub struct NodeMetrics {
     pub commit_seconds: Histogram,
     /// The number of client commands, from all nodes, in each applied entry. Entries without any are not counted.
     pub commands_per_entry: Histogram,
+    /// The number of times that this node has asked the leader, which may be itself, for a read index.
+    pub read_index_requests: Counter,
 }
 
 impl Default for NodeMetrics {
@@ -23,12 +28,13 @@ impl Default for NodeMetrics {
         Self {
             commit_seconds: Histogram::new(exponential_buckets(0.000_25, 2.0, 17)),
             commands_per_entry: Histogram::new(exponential_buckets(1.0, 2.0, 14)),
+            read_index_requests: Counter::default(),
         }
     }
 }
 
 impl NodeMetrics {
-    /// Adds the histograms to `registry`.
+    /// Adds the metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register_with_unit(
             "commit",
@@ -40,6 +46,11 @@ impl NodeMetrics {
             "commands_per_entry",
             "Commands applied per log entry",
             self.commands_per_entry.clone(),
+        );
+        registry.register(
+            "read_index_requests",
+            "Requests for a read index that this node has made",
+            self.read_index_requests.clone(),
         );
     }
 

@@ -1,6 +1,6 @@
 //! The RPCs that the data plane makes to other nodes, and their gRPC implementation.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 use parking_lot::Mutex;
@@ -9,8 +9,8 @@ use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::Status;
 use trellis_consensus::Consensus;
 use trellis_rpc::{
-    ChannelKind, GRPC_MESSAGE_BYTES_MAX, PeerChannel, Peers,
-    pb::{self, link_client::LinkClient},
+    ChannelKind, GRPC_MESSAGE_BYTES_MAX, PeerChannel, Peers, StreamedCalls,
+    pb::{self, link_client::LinkClient, peer_client::PeerClient},
 };
 use trellis_types::{NodeId, SessionId};
 
@@ -50,6 +50,13 @@ pub trait PeerCalls: Send + Sync + 'static {
         request: pb::CensusRequest,
     ) -> BoxFuture<'static, Result<pb::CensusReply, Status>>;
 
+    /// Requests the tube references of `node` that none of its sessions uses.
+    fn idle_references(
+        &self,
+        node: NodeId,
+        request: pb::IdleReferencesRequest,
+    ) -> BoxFuture<'static, Result<pb::IdleReferencesReply, Status>>;
+
     /// Asks the node that owns `session` whether the session is still open.
     fn has_session(
         &self,
@@ -64,6 +71,7 @@ pub struct GrpcPeers {
     /// The channels to nodes of other groups, by address. They are cached, so that all links to one address share a
     /// channel.
     link_channels: Mutex<HashMap<String, PeerChannel>>,
+    read_indexes: Arc<StreamedCalls<pb::ReadIndexRequest, pb::ReadIndexReply>>,
 }
 
 impl GrpcPeers {
@@ -73,6 +81,7 @@ impl GrpcPeers {
             peers,
             consensus,
             link_channels: Mutex::default(),
+            read_indexes: Arc::default(),
         }
     }
 
@@ -86,6 +95,11 @@ impl GrpcPeers {
             .channel(NodeId::default(), address, ChannelKind::Control)?;
         link_channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
+    }
+
+    fn control_client(&self, node: NodeId) -> Result<PeerClient<PeerChannel>, Status> {
+        let address = self.address(node)?;
+        self.peers.peer_client(node, &address, ChannelKind::Control)
     }
 
     fn address(&self, node: NodeId) -> Result<String, Status> {
@@ -134,14 +148,25 @@ impl PeerCalls for GrpcPeers {
     }
 
     fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>> {
-        let client = self.address(leader).and_then(|address| {
-            self.peers
-                .peer_client(leader, &address, ChannelKind::Control)
-        });
+        let (client, calls) = (self.control_client(leader), self.read_indexes.clone());
         Box::pin(async move {
-            let reply = client?.read_index(pb::ReadIndexRequest {}).await?;
-            Ok(reply.into_inner())
+            let mut client = client?;
+            let mut unary_client = client.clone();
+            let open = move |requests| async move { client.read_indexes(requests).await };
+            let unary = move |request| async move { unary_client.read_index(request).await };
+            calls
+                .call(leader, pb::ReadIndexRequest {}, open, unary)
+                .await
         })
+    }
+
+    fn idle_references(
+        &self,
+        node: NodeId,
+        request: pb::IdleReferencesRequest,
+    ) -> BoxFuture<'static, Result<pb::IdleReferencesReply, Status>> {
+        let client = self.control_client(node);
+        Box::pin(async move { Ok(client?.idle_references(request).await?.into_inner()) })
     }
 
     fn fetch_counters(
@@ -149,9 +174,7 @@ impl PeerCalls for GrpcPeers {
         node: NodeId,
         request: pb::CensusRequest,
     ) -> BoxFuture<'static, Result<pb::CensusReply, Status>> {
-        let client = self
-            .address(node)
-            .and_then(|address| self.peers.peer_client(node, &address, ChannelKind::Control));
+        let client = self.control_client(node);
         Box::pin(async move { Ok(client?.census(request).await?.into_inner()) })
     }
 
@@ -160,9 +183,7 @@ impl PeerCalls for GrpcPeers {
         session: SessionId,
     ) -> BoxFuture<'static, Result<pb::HasSessionReply, Status>> {
         let node = session.incarnation.node;
-        let client = self
-            .address(node)
-            .and_then(|address| self.peers.peer_client(node, &address, ChannelKind::Control));
+        let client = self.control_client(node);
         Box::pin(async move {
             Ok(client?
                 .has_session(pb::SessionId::from(session))

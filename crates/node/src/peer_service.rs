@@ -1,7 +1,7 @@
 //! The gRPC service `Peer`. It passes membership calls to the cluster layer, and forward streams, read index requests
 //! and statistics to the data plane.
 
-use futures::stream::BoxStream;
+use futures::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status, Streaming};
 use trellis_cluster::MembershipService;
 use trellis_rpc::{
@@ -118,6 +118,31 @@ impl Peer for PeerService {
         _: Request<pb::ReadIndexRequest>,
     ) -> Result<Response<pb::ReadIndexReply>, Status> {
         self.data_plane.read_index().await.map(Response::new)
+    }
+
+    type ReadIndexesStream = BoxStream<'static, Result<pb::ReadIndexReply, Status>>;
+
+    async fn read_indexes(
+        &self,
+        request: Request<Streaming<pb::ReadIndexRequest>>,
+    ) -> Result<Response<Self::ReadIndexesStream>, Status> {
+        let data_plane = self.data_plane.clone();
+        let replies = request.into_inner().then(move |request| {
+            let data_plane = data_plane.clone();
+            async move {
+                request?;
+                data_plane.read_index().await
+            }
+        });
+        Ok(Response::new(replies.boxed()))
+    }
+
+    async fn idle_references(
+        &self,
+        request: Request<pb::IdleReferencesRequest>,
+    ) -> Result<Response<pb::IdleReferencesReply>, Status> {
+        let reply = self.data_plane.idle_references(request.get_ref());
+        Ok(Response::new(reply))
     }
 
     async fn census(

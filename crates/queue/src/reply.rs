@@ -18,6 +18,8 @@ pub struct Outcome {
     pub changes: Vec<Change>,
     /// Messages that a queue's policy discarded, for the node's log.
     pub discarded: Vec<(TubeName, JobId, DiscardReason)>,
+    /// The plain tubes that `pause-tube` has paused. A node keeps no idle reference to them (design 7.8).
+    pub paused: Vec<TubeName>,
     /// The wait and run times of messages, for metrics.
     pub timings: Vec<Timing>,
     /// The increments of the totals of all queues, for metrics.
@@ -34,6 +36,7 @@ impl Outcome {
             events,
             changes,
             discarded,
+            paused,
             timings,
             totals,
             excused_deliveries,
@@ -41,6 +44,7 @@ impl Outcome {
         self.events.extend(events);
         self.changes.extend(changes);
         self.discarded.extend(discarded);
+        self.paused.extend(paused);
         self.timings.extend(timings);
         self.totals = self.totals.plus(&totals);
         self.excused_deliveries = self.excused_deliveries.saturating_add(excused_deliveries);

@@ -13,6 +13,7 @@ pub mod codec;
 mod dns;
 mod identity;
 mod network;
+mod streamed_calls;
 mod tls;
 
 pub use boot_id::{BootId, PeerBootIds};
@@ -22,6 +23,7 @@ pub use identity::{
     sender_cluster, sender_node,
 };
 pub use network::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
+pub use streamed_calls::StreamedCalls;
 pub use tls::TlsNetwork;
 
 /// The messages, clients and servers that are generated from `proto/trellis/*.proto`, where they are documented.

@@ -174,11 +174,15 @@ impl LocalQueues {
 
     /// Looks up a queue or plain tube with a linearizable read. Also returns the cluster time.
     pub async fn queue(&self, name: &TubeName) -> Result<(Option<QueueView>, Timestamp), Problem> {
-        let name = name.clone();
-        self.read_linearizable(move |replica| {
-            (replica.machine.queue(&name, replica.now), replica.now)
-        })
-        .await
+        let tube = name.clone();
+        let (view, now) = self
+            .read_linearizable(move |replica| {
+                (replica.machine.queue(&tube, replica.now), replica.now)
+            })
+            .await?;
+        let unused = self.node()?.data_plane().unused_tubes(Some(name)).await;
+        let is_unused = self.read_local(|replica| unused.hides(replica.machine, name))?;
+        Ok((view.filter(|_| !is_unused), now))
     }
 
     /// Waits until this node has applied every write acknowledged so far.

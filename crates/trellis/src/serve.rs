@@ -12,6 +12,7 @@ mod metrics;
 mod open;
 pub(crate) mod process;
 mod removed;
+mod runtimes;
 pub(crate) mod security;
 mod shutdown;
 pub(crate) mod signals;
@@ -20,7 +21,7 @@ mod startup;
 pub(crate) mod storage;
 mod systemd;
 
-use std::{io, net::TcpListener, num::NonZero, sync::Arc, thread};
+use std::{io, net::TcpListener, sync::Arc};
 
 use trellis_beanstalk::Frontend;
 use trellis_http::{AdminPort, ApiPort, ApiSettings};
@@ -33,10 +34,9 @@ use crate::{
     telemetry,
 };
 use layer_settings::frontend_settings;
-use limits::{
-    api_connections, fit_to_descriptors, fit_to_memory, raise_descriptor_limit, worker_threads,
-};
+use limits::{api_connections, fit_to_descriptors, fit_to_memory, raise_descriptor_limit};
 use process::{become_user, die_with_parent, restrict_umask};
+use runtimes::Runtimes;
 use security::PortSecurity;
 use startup::{AdfListener, ApiListener};
 
@@ -154,22 +154,24 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
             pulls: adf.pulls,
         });
 
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .worker_threads(worker_threads(
-            thread::available_parallelism().map_or(1, NonZero::get),
-        ))
-        .thread_name("trellis")
-        .build()
-        .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
-    let serving = startup::run(Arc::new(settings), frontend, admin, security, (api, adf));
-    let result = runtime.block_on(serving);
+    trellis_node::time::align_timers();
+    let runtimes = Runtimes::start()?;
+    let frontend = frontend.with_tls_runtime(runtimes.requests());
+    let serving = startup::run(
+        Arc::new(settings),
+        frontend,
+        admin,
+        security,
+        (api, adf),
+        runtimes.requests(),
+    );
+    let result = runtimes.consensus.block_on(serving);
     shutdown::limit_exit_time(match &result {
         Ok(()) => Exit::Done,
         Err(failure) => failure.exit,
     });
     // The remaining tasks have nothing left to persist, so there is no need to wait for them.
-    runtime.shutdown_background();
+    runtimes.shutdown_background();
     if result.is_ok() {
         tracing::info!("stopped");
     }

@@ -178,6 +178,21 @@ impl PeerCalls for PeerEndpoint {
         .boxed()
     }
 
+    fn idle_references(
+        &self,
+        node: NodeId,
+        request: pb::IdleReferencesRequest,
+    ) -> BoxFuture<'static, Result<pb::IdleReferencesReply, Status>> {
+        let this = self.clone();
+        async move {
+            this.peers.wait_until_reachable(this.from, node).await;
+            let reply = this.peers.data_plane(node)?.idle_references(&request);
+            this.peers.wait_until_reachable(node, this.from).await;
+            Ok(reply)
+        }
+        .boxed()
+    }
+
     fn fetch_counters(
         &self,
         node: NodeId,

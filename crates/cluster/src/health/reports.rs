@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::sleep;
+use tokio::time::sleep_until;
 use tonic::Status;
 use tracing::{error, warn};
 use trellis_consensus::{Consensus, blocking, time};
@@ -42,11 +42,11 @@ pub(crate) async fn report_periodically(context: Arc<ClusterContext>, consensus:
     let mut space = DiskSpace::default();
     loop {
         let is_nearly_low = context.disk_threshold.is_nearly_low(space);
-        sleep(if is_nearly_low {
+        sleep_until(time::next_tick(if is_nearly_low {
             LOW_DISK_REPORT_INTERVAL
         } else {
             REPORT_INTERVAL
-        })
+        }))
         .await;
         // Measure for every report, because the write budget assumes that the free space reflects the entries up to the
         // report's applied index.

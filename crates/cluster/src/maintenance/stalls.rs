@@ -6,7 +6,6 @@ use futures::{
     FutureExt,
     future::{Fuse, FusedFuture},
 };
-use tokio::time::{MissedTickBehavior, interval};
 use tracing::{error, warn};
 use trellis_consensus::{Consensus, fail_stop, time};
 
@@ -23,8 +22,7 @@ pub(super) async fn watch_stalls(
     check_interval: Duration,
 ) {
     let mut detector = StallDetector::default();
-    let mut ticks = interval(check_interval);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = time::ticker(check_interval);
     // A failing transfer takes seconds. The checks continue meanwhile, because a late one would look like a pause of
     // the process.
     let mut transfer = pin!(Fuse::terminated());

@@ -17,10 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::{
-    task::JoinHandle,
-    time::{MissedTickBehavior, interval},
-};
+use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Position, blocking, time};
 use trellis_queue::{LeaderCommand, Setting};
@@ -70,8 +67,7 @@ async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
         consensus,
     };
     let mut history_limiter = HistoryLimiter::default();
-    let mut ticks = interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = time::ticker(CHECK_INTERVAL);
     loop {
         ticks.tick().await;
         *maintenance.context.last_heartbeat.lock() = time::now();

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use tokio::time::sleep;
-use trellis_consensus::Member;
+use tokio::time::sleep_until;
+use trellis_consensus::{Member, time};
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
@@ -37,7 +37,7 @@ pub(crate) fn is_live(context: &ClusterContext, member: NodeId) -> bool {
 /// Periodically probes the members that are not live, and stores the results in the context. Never returns.
 pub(crate) async fn probe_unreachable_members(context: Arc<ClusterContext>) {
     loop {
-        sleep(PROBE_INTERVAL).await;
+        sleep_until(time::next_tick(PROBE_INTERVAL)).await;
         let members = context.membership().members.into_values();
         let unreachable = members.filter(|member| !is_live(&context, member.id));
         let probes =

@@ -7,9 +7,9 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 use tracing::{info, warn};
-use trellis_consensus::Consensus;
+use trellis_consensus::{Consensus, time};
 use trellis_queue::{LeaderCommand, Setting};
 use trellis_types::NodeId;
 
@@ -28,7 +28,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Carries out one membership step at a time while this node is the leader. Never returns.
 pub(crate) async fn reconcile_membership(context: Arc<ClusterContext>, consensus: Consensus) {
     loop {
-        sleep(RECONCILE_INTERVAL).await;
+        sleep_until(time::next_tick(RECONCILE_INTERVAL)).await;
         if context.leader_term().is_none() {
             context.waiting_learners.lock().clear();
             continue;

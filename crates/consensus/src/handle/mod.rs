@@ -205,6 +205,11 @@ impl Consensus {
             .await
     }
 
+    /// Tells the followers without delay that the entry at `index` is committed, because one of them will wait for it.
+    pub fn announce_commit(&self, index: u64) {
+        self.0.applied.needed_commits.raise(index, |_| true);
+    }
+
     async fn confirm_read_index(&self) -> Result<u64, ReadError> {
         let read_start = tokio::time::Instant::now();
         let confirmed = async {

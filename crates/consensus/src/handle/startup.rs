@@ -69,7 +69,7 @@ impl Consensus {
             acks: acks.clone(),
             addresses: addresses.clone(),
             state_diverged: state_diverged.clone(),
-            config_index: applied.config_index.subscribe(),
+            needed_commits: applied.needed_commits.clone(),
         };
         // The replay blocks forever at an entry that raises the feature level beyond this binary's, so wait for that
         // case too.
@@ -123,10 +123,13 @@ impl Consensus {
             self.0.role.subscribe(),
             self.0.settings.heartbeat,
         ));
-        tokio::spawn(watchers::watch_log(
-            self.0.raft.clone(),
-            self.0.store.clone(),
-        ));
+        tokio::spawn(watchers::pause_needless_ticks(self.clone()));
+        if self.0.store.needs_log_progress() {
+            tokio::spawn(watchers::watch_log(
+                self.0.raft.clone(),
+                self.0.store.clone(),
+            ));
+        }
     }
 }
 

@@ -1,19 +1,29 @@
 //! Reduces the cost of *commit notices*, the append requests that only advance the commit position.
 //!
-//! openraft sends such a notice to every follower after each commit. The reply gives the leader no new information, so
-//! the leader asks a follower that supports this to omit it. A follower without waiting clients can also learn of the
-//! commit from the next entry, so its notice is delayed briefly, and dropped if another request follows. See design 15.
+//! openraft sends such a notice to every follower after each commit. Most entries do not concern a given follower: they
+//! carry none of its batches and deliver nothing to its clients. The leader knows this once it has applied the entry
+//! ([`NeededCommits`]). It holds the other notices back, and drops them if another request follows, because every
+//! request carries the commit position.
+//!
+//! The reply to a notice gives the leader no new information, so it asks a follower that supports this to omit it. See
+//! design 15.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, pin::Pin, time::Duration};
 
 use futures::{Stream, StreamExt, stream};
-use tokio::{sync::watch, time::sleep};
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    time::{Instant, Sleep, sleep},
+};
 use trellis_rpc::pb::{self, append_reply::Accepted};
+use trellis_types::NodeId;
 
-/// How long a notice to an idle follower waits for a later request that makes it unnecessary.
-const NOTICE_DELAY_MAX: Duration = Duration::from_millis(2);
-/// A follower counts as idle after this many consecutive replies that report no waiting client. A single such reply may
-/// fall between two requests of a busy client.
+/// The longest time for which a notice is held back. It bounds the age of a follower's local reads.
+const NOTICE_DELAY_MAX: Duration = Duration::from_millis(10);
+
+/// A follower counts as idle after this many consecutive replies with `is_idle`. A single such reply may fall between
+/// two requests of a busy client.
 const IDLE_REPLIES_MIN: u32 = 16;
 
 /// What a follower has reported about itself on one replication stream. The default is correct for a follower of an
@@ -42,22 +52,41 @@ impl FollowerHints {
     }
 }
 
-/// Delays the commit notices in `requests` while the follower is idle, and drops those that a later request replaces.
-/// The remaining notices ask for no reply if the follower supports that. All other requests pass unchanged.
-///
-/// `config_index` is the index of the last entry that changed queue settings, documents such as tokens, or the routing
-/// table. Its notice is not delayed, because a follower reads these from its local state, and the client that changed
-/// one may use that follower next.
+/// For each follower, the index of the latest entry whose commit it must learn of without delay.
+#[derive(Default)]
+pub(crate) struct NeededCommits(Mutex<BTreeMap<NodeId, watch::Sender<u64>>>);
+
+impl NeededCommits {
+    pub(super) fn subscribe(&self, follower: NodeId) -> watch::Receiver<u64> {
+        let mut followers = self.0.lock();
+        followers.retain(|_, needed| !needed.is_closed());
+        followers.entry(follower).or_default().subscribe()
+    }
+
+    /// Records that the followers that `is_concerned` selects need the entry at `index`.
+    pub(crate) fn raise(&self, index: u64, is_concerned: impl Fn(NodeId) -> bool) {
+        for (follower, needed) in self.0.lock().iter() {
+            if !needed.is_closed() && *needed.borrow() < index && is_concerned(*follower) {
+                needed.send_replace(index);
+            }
+        }
+    }
+}
+
+/// Holds back the commit notices in `requests` while the follower is idle and has been told of the entry `needed`, and
+/// drops those that a later request replaces. The remaining notices ask for no reply if the follower supports that. All
+/// other requests pass unchanged.
 pub(super) fn coalesce(
     requests: impl Stream<Item = pb::AppendRequest> + Send + Unpin + 'static,
     follower: watch::Receiver<FollowerHints>,
-    config_index: watch::Receiver<u64>,
+    needed: watch::Receiver<u64>,
 ) -> impl Stream<Item = pb::AppendRequest> + Send + 'static {
     let notices = NoticeFilter {
         requests: requests.fuse(),
         follower,
-        config_index,
+        needed,
         committed: None,
+        delay: Box::pin(sleep(Duration::ZERO)),
     };
     stream::unfold(notices, |mut notices| async {
         Some((notices.next().await?, notices))
@@ -67,9 +96,11 @@ pub(super) fn coalesce(
 struct NoticeFilter<S> {
     requests: S,
     follower: watch::Receiver<FollowerHints>,
-    config_index: watch::Receiver<u64>,
+    needed: watch::Receiver<u64>,
     /// The commit position of the previous request.
     committed: Option<pb::LogId>,
+    /// Consecutive notices share this timer until it expires, because setting one can cost a system call.
+    delay: Pin<Box<Sleep>>,
 }
 
 impl<S: Stream<Item = pb::AppendRequest> + Unpin> NoticeFilter<S> {
@@ -81,18 +112,21 @@ impl<S: Stream<Item = pb::AppendRequest> + Unpin> NoticeFilter<S> {
         };
         if is_notice(&request) && self.follower.borrow().is_idle() {
             let sent_index = committed.map_or(0, |committed| committed.index);
-            let mut delay = std::pin::pin!(sleep(NOTICE_DELAY_MAX));
+            let now = Instant::now();
+            if self.delay.deadline() <= now {
+                self.delay.as_mut().reset(now + NOTICE_DELAY_MAX);
+            }
             while is_notice(&request) {
                 tokio::select! {
                     biased;
-                    _ = self.follower.wait_for(|follower| !follower.is_idle()) => break,
-                    _ = self.config_index.wait_for(|index| *index > sent_index) => break,
-                    () = &mut delay => break,
                     // The next request carries the same or a later commit position, so it replaces the notice.
                     next = self.requests.next() => match next {
                         Some(next) => request = next,
                         None => break,
                     },
+                    _ = self.needed.wait_for(|index| *index > sent_index) => break,
+                    _ = self.follower.wait_for(|follower| !follower.is_idle()) => break,
+                    () = &mut self.delay => break,
                 }
             }
         }
@@ -105,26 +139,28 @@ impl<S: Stream<Item = pb::AppendRequest> + Unpin> NoticeFilter<S> {
 #[cfg(test)]
 mod tests {
     use futures::{FutureExt, channel::mpsc, stream::BoxStream};
-    use tokio::time::Instant;
 
     use super::*;
+
+    const FOLLOWER: NodeId = NodeId(2);
 
     struct Pipeline {
         input: mpsc::UnboundedSender<pb::AppendRequest>,
         follower: watch::Sender<FollowerHints>,
-        config_index: watch::Sender<u64>,
+        needed: NeededCommits,
         output: BoxStream<'static, pb::AppendRequest>,
     }
 
     impl Pipeline {
         fn new() -> Self {
             let ((input, requests), follower) = (mpsc::unbounded(), watch::Sender::default());
-            let config_index = watch::Sender::default();
-            let output = coalesce(requests, follower.subscribe(), config_index.subscribe()).boxed();
+            let needed = NeededCommits::default();
+            let output =
+                coalesce(requests, follower.subscribe(), needed.subscribe(FOLLOWER)).boxed();
             Self {
                 input,
                 follower,
-                config_index,
+                needed,
                 output,
             }
         }
@@ -203,7 +239,9 @@ mod tests {
 
         pipeline.send(5, 0);
         assert_eq!(pipeline.ready(), None);
-        pipeline.config_index.send_replace(5);
+        pipeline.needed.raise(5, |node| node != FOLLOWER);
+        assert_eq!(pipeline.ready(), None);
+        pipeline.needed.raise(5, |node| node == FOLLOWER);
         assert_eq!(pipeline.ready(), Some((5, true)));
 
         pipeline.send(6, 0);

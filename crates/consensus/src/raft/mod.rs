@@ -3,6 +3,7 @@
 
 mod addresses;
 mod append_replies;
+mod audience;
 mod commit_notices;
 mod convert;
 mod entry;
@@ -15,6 +16,7 @@ mod type_config;
 pub use openraft::storage::RaftLogStorage;
 
 pub(crate) use addresses::AddressBook;
+pub(crate) use commit_notices::NeededCommits;
 pub(crate) use convert::{log_id_from_pb, log_id_to_pb, vote_from_pb, vote_to_pb};
 pub use entry::{Entry, EntryDecodeError};
 pub use ids::{LeaderId, LogId, MemberInfo, RaftVote, StoredMembership};

@@ -42,7 +42,7 @@ use trellis_types::NodeId;
 use super::{
     AddressBook, LogId, MemberInfo, RaftVote, SnapshotHandle, TypeConfig,
     append_replies::{ReplyReader, SentRequest},
-    commit_notices::{self, FollowerHints},
+    commit_notices::{self, FollowerHints, NeededCommits},
     convert, log_id_to_pb, vote_to_pb,
 };
 use crate::{
@@ -64,8 +64,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) addresses: AddressBook,
     /// Set if this node's state has diverged. It must then not send snapshots.
     pub(crate) state_diverged: Arc<AtomicBool>,
-    /// See [`commit_notices::coalesce`].
-    pub(crate) config_index: watch::Receiver<u64>,
+    pub(crate) needed_commits: Arc<NeededCommits>,
 }
 
 impl NetworkFactory {
@@ -86,7 +85,7 @@ impl NetworkFactory {
             clocks: self.clocks.clone(),
             acks: self.acks.clone(),
             state_diverged: self.state_diverged.clone(),
-            config_index: self.config_index.clone(),
+            needed_commits: self.needed_commits.clone(),
         }
     }
 }
@@ -121,7 +120,7 @@ pub(crate) struct PeerConnection {
     clocks: Arc<ElectionClocks>,
     acks: Arc<AckTracker>,
     state_diverged: Arc<AtomicBool>,
-    config_index: watch::Receiver<u64>,
+    needed_commits: Arc<NeededCommits>,
 }
 
 impl PeerConnection {
@@ -262,13 +261,13 @@ impl PeerConnection {
         let follower = watch::Sender::new(FollowerHints::default());
         let inflight = Arc::new(Mutex::new(VecDeque::new()));
         let inflight_writer = inflight.clone();
+        let needed = self.needed_commits.subscribe(self.target);
         let requests =
-            commit_notices::coalesce(input, follower.subscribe(), self.config_index.clone())
-                .inspect(move |request| {
-                    if !request.omit_reply {
-                        inflight_writer.lock().push_back(SentRequest::now(request));
-                    }
-                });
+            commit_notices::coalesce(input, follower.subscribe(), needed).inspect(move |request| {
+                if !request.omit_reply {
+                    inflight_writer.lock().push_back(SentRequest::now(request));
+                }
+            });
         let target = self.member();
         let call = self.transport.append(&target, requests.boxed());
         let replies = self

@@ -32,11 +32,11 @@ use openraft::{
 };
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::{sync::watch, task::yield_now};
-use trellis_queue::{Change, Command, EntryContent, Key, LeaderCommand, Machine, Outcome, Setting};
+use trellis_queue::{Command, EntryContent, LeaderCommand, Machine, Outcome, Setting};
 use trellis_rpc::codec::{decode_batch, decode_leader_command};
 use trellis_types::NodeId;
 
-use super::{Entry, LogId, MemberInfo, StoredMembership, TypeConfig};
+use super::{Entry, LogId, MemberInfo, NeededCommits, StoredMembership, TypeConfig, audience};
 use crate::{
     ApplyObserver, LoadedState, Membership, Payload, Position, Snapshot, SnapshotReceiver,
     StateStore, UnsupportedLevelError, blocking,
@@ -59,18 +59,10 @@ pub(crate) struct AppliedState {
     pub(crate) machine_index: AtomicU64,
     /// The applied index, as published at the end of each round.
     pub(crate) published_index: watch::Sender<u64>,
-    /// The index of the last entry that changed queue settings, documents such as tokens, or the routing table.
-    pub(crate) config_index: watch::Sender<u64>,
+    pub(crate) needed_commits: Arc<NeededCommits>,
     /// Set when an entry or a snapshot requires a feature level that this binary does not support. It is not applied,
     /// and the process must end.
     pub(crate) unsupported_level: watch::Sender<Option<UnsupportedLevelError>>,
-}
-
-fn is_configuration(change: &Change) -> bool {
-    matches!(
-        change,
-        Change::Row(Key::Queue(_) | Key::Document(_) | Key::Routing)
-    )
 }
 
 /// Applies each committed entry to the machine, then records it in the store, then notifies the observer.
@@ -94,7 +86,7 @@ impl StateMachine {
                 machine: RwLock::new(loaded.machine),
                 machine_index: AtomicU64::new(index),
                 published_index: watch::Sender::new(index),
-                config_index: watch::Sender::new(0),
+                needed_commits: Arc::default(),
                 unsupported_level: watch::Sender::new(None),
             }),
             store,
@@ -135,6 +127,9 @@ impl StateMachine {
         payload: EntryPayload<Payload, NodeId, MemberInfo>,
     ) -> io::Result<()> {
         let observer = self.observer.get_mut();
+        if !matches!(payload, EntryPayload::Normal(_)) {
+            self.applied.needed_commits.raise(position.index, |_| true);
+        }
         match payload {
             EntryPayload::Blank => {
                 let machine = self.applied.machine.read();
@@ -174,10 +169,10 @@ impl StateMachine {
                     self.applied
                         .machine_index
                         .store(position.index, Ordering::Relaxed);
+                    self.applied.needed_commits.raise(position.index, |node| {
+                        audience::is_concerned(node, &machine_entries, &outcome)
+                    });
                     let changes = std::mem::take(&mut outcome.changes);
-                    if changes.iter().any(is_configuration) {
-                        self.applied.config_index.send_replace(position.index);
-                    }
                     self.store.record(position, None, &machine, changes)?;
                     let machine = RwLockWriteGuard::downgrade(machine);
                     observer.on_applied(position, timestamp, outcome, &machine);

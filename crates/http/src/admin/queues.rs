@@ -95,18 +95,21 @@ async fn list(
     limit: usize,
     others: RawRequest,
 ) -> Option<Page> {
-    let local_page = tokio::task::spawn_blocking({
+    let local_page = async {
+        let unused = node.data_plane().unused_tubes(None).await;
         let node = node.clone();
-        move || {
+        let reading = tokio::task::spawn_blocking(move || {
             let filter = QueueFilter {
                 prefix: &params.prefix,
                 after: &params.cursor,
                 visible: None,
+                unused: &unused,
                 retain: None,
             };
             list_page(&node, filter, order, limit)
-        }
-    });
+        });
+        reading.await
+    };
     let caller = Caller::node();
     let others = query_other_groups(node.groups(), &caller, &others, GROUP_TIMEOUT);
     let (local_page, others) = tokio::join!(local_page, others);

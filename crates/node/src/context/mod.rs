@@ -7,6 +7,7 @@
 //! released the session table.
 
 mod discards;
+mod own_jobs;
 mod read_queue;
 
 use std::{
@@ -154,6 +155,24 @@ impl NodeContext {
 
     /// Runs the effects of the session table. The caller must hold neither its lock nor the state machine's.
     pub(crate) fn run_effects(&self, effects: Effects) {
+        let mut next = Some(effects);
+        // This loops instead of recursing, because a pipeline may contain thousands of reads that are answered here.
+        while let Some(mut effects) = next {
+            let answered = self.consensus().map_or_else(Vec::new, |consensus| {
+                own_jobs::take_stats(&self.sessions, consensus, &self.clock, &mut effects.reads)
+            });
+            self.dispatch_effects(effects);
+            next = (!answered.is_empty()).then(|| {
+                let (mut sessions, now) = (self.sessions.lock(), time::now());
+                for (read, reply) in answered {
+                    sessions.complete_read(&read, reply, now);
+                }
+                sessions.take_effects()
+            });
+        }
+    }
+
+    fn dispatch_effects(&self, effects: Effects) {
         // Publish the phase before delivering replies, so that a client that reconnects at once finds the node closed.
         if effects.new_phase.is_some() {
             // Publish the current phase and hold the lock meanwhile. The phase in `effects` may be stale, because
@@ -361,7 +380,7 @@ pub(crate) fn submit_ready_polls(
         let now = time::now();
         context.with_sessions(|sessions| {
             for pending in &ready {
-                sessions.submit_poll(pending, now);
+                sessions.submit_after_read(pending, now);
             }
         });
     }

@@ -25,6 +25,7 @@ use trellis_queue::LeaderCommand;
 use trellis_rpc::pb;
 use trellis_types::{ConnectionId, Epoch, JobId, NodeId, SessionId, Timestamp, TubeName};
 
+use crate::tasks::unused_tubes::{UnusedTubes, find_unused_tubes, serve_idle_references};
 use crate::{
     CloseReason, Counters, DataPlaneObserver, NodeMetrics, NodeSettings, PeerCalls, QueueMetrics,
     ServingState, WallClock,
@@ -239,7 +240,7 @@ impl DataPlane {
                 .is_some_and(|age| age <= self.0.settings.ready_within())
     }
 
-    /// Returns the histograms of the write path. Clones share them.
+    /// Returns the metrics of the data plane. Clones share them.
     pub fn metrics(&self) -> NodeMetrics {
         self.0.with_sessions(|sessions| sessions.metrics.clone())
     }
@@ -274,10 +275,25 @@ impl DataPlane {
         self.0.clock.reading().into()
     }
 
-    /// Whether it is certain that no client of this node is waiting for a reply. The leader may then delay its commit
-    /// notices to this node.
+    /// Whether the leader may delay its commit notices to this node.
+    ///
+    /// From feature level 4, every leader recognizes the entries that have a reply for this node. It does not know the
+    /// reserves that wait in several groups, which watch all entries.
     pub(crate) fn is_idle(&self) -> bool {
-        !self.0.sessions.lock().may_have_waiting_client()
+        let may_be_missed = {
+            let sessions = self.0.sessions.lock();
+            !sessions.outbound.is_at_level_4 && sessions.may_have_waiting_client()
+        };
+        !may_be_missed && self.0.sharding.notifier.is_idle()
+    }
+
+    /// Asks the other nodes which tubes are unused, so that a read can hide them. If `tube` is given, only that one is
+    /// considered.
+    pub async fn unused_tubes(&self, tube: Option<&TubeName>) -> UnusedTubes {
+        match self.0.running.get() {
+            Some(running) => find_unused_tubes(&self.0, running, tube).await,
+            None => UnusedTubes::default(),
+        }
     }
 
     /// Records the clock reading in a hello response that has just arrived from `node`.
@@ -342,6 +358,9 @@ impl DataPlane {
     /// if it is starting or no majority confirms it.
     pub async fn read_index(&self) -> Result<pb::ReadIndexReply, Status> {
         let (index, timestamp) = self.0.read_index().await?;
+        if let Some(consensus) = self.0.consensus() {
+            consensus.announce_commit(index);
+        }
         Ok(pb::ReadIndexReply {
             index,
             cluster_time_ms: timestamp.0,
@@ -364,6 +383,11 @@ impl DataPlane {
             },
             ..self.0.local_counters(tube.as_ref())
         })
+    }
+
+    /// Serves the `IdleReferences` call.
+    pub fn idle_references(&self, request: &pb::IdleReferencesRequest) -> pb::IdleReferencesReply {
+        serve_idle_references(&self.0, request)
     }
 
     /// Serves the `HasSession` call.

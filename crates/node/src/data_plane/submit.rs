@@ -15,7 +15,7 @@ use trellis_types::{Seconds, Timestamp, TubeName};
 use super::DataPlane;
 use crate::{
     CloseReason, OpenSessionError, ReplySink, Session, SessionReply, SessionRequest,
-    reply_queue::ReplyQueue, session::SessionKind, tasks::reads::read_index,
+    reply_queue::ReplyQueue, session::SessionKind, tasks::read_index::read_index,
 };
 
 /// A request ended without a reply. The variant determines whether a retry is safe.

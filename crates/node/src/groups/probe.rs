@@ -4,7 +4,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep_until, timeout};
+use trellis_consensus::time;
 use trellis_queue::{Machine, RoutingTable};
 use trellis_rpc::pb;
 use trellis_types::Timestamp;
@@ -33,7 +34,7 @@ pub(crate) async fn probe_other_groups(groups: Groups) {
     }
     let mut history = ProbeHistory::default();
     loop {
-        sleep(PROBE_INTERVAL).await;
+        sleep_until(time::next_tick(PROBE_INTERVAL)).await;
         let leader = data_plane.0.leader.lock().clone();
         let (Some(leader), Some((home, table)), Some(timestamp)) = (
             leader,

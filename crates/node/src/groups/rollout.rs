@@ -13,10 +13,11 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 use tracing::{info, warn};
 use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, forward_target, propose};
+use trellis_consensus::time;
 use trellis_queue::{GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable};
 use trellis_rpc::pb::{self, adopt_reply};
 use trellis_types::{GroupId, TubeName};
@@ -325,7 +326,7 @@ fn other_groups(table: &RoutingTable) -> Vec<GroupEntry> {
 pub(crate) async fn run_rollout(context: Arc<ClusterContext>) {
     let mut last_replies: HashMap<GroupId, (u64, Instant)> = HashMap::new();
     loop {
-        sleep(ROLLOUT_INTERVAL).await;
+        sleep_until(time::next_tick(ROLLOUT_INTERVAL)).await;
         if context.leader_term().is_none() {
             last_replies.clear();
             continue;

@@ -14,6 +14,8 @@ use rustc_hash::FxHashMap;
 use trellis_rpc::pb::forward_end::Reason;
 use trellis_types::{IncarnationId, limits};
 
+use crate::concurrency::Concurrency;
+
 /// Queues batches and decides when they are proposed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProposalBatcher {
@@ -21,6 +23,7 @@ pub(crate) struct ProposalBatcher {
     queue: VecDeque<QueuedBatch>,
     /// The sizes of the entries that were proposed and have not completed, oldest first.
     in_flight: VecDeque<EntrySize>,
+    pub(crate) concurrency: Concurrency,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -168,6 +171,8 @@ impl ProposalBatcher {
             }
             entry.batches.push(next.batch);
         }
+        self.concurrency
+            .observe(size.commands + self.in_flight.len());
         self.in_flight.push_back(size);
         Some(entry)
     }

@@ -33,6 +33,7 @@ impl SessionTable {
     pub(crate) fn on_entry_applied(&mut self, events: &[Event], entry: &AppliedEntry<'_>) {
         let now = entry.now;
         self.delivery.on_entry_applied(entry.term, entry.machine);
+        self.sync_cleanup_policy(entry.machine);
         for event in events {
             match event {
                 Event::Opened(incarnation) => self.on_incarnation_opened(*incarnation),
@@ -110,6 +111,9 @@ impl SessionTable {
                     let referenced =
                         set && matches!(status, CommandStatus::Reply(CommandReply::TubeRefUpdated));
                     self.outbound.tubes.on_applied(&tube, referenced);
+                    if referenced && entry.machine.is_paused_plain_tube(&tube) {
+                        self.on_tube_paused(&tube);
+                    }
                     if let Some((connection, slot)) = waiter
                         && let Some(session) = self.sessions.get_mut(&connection)
                         && let Some(index) = session.slot_index(slot)

@@ -15,6 +15,8 @@ use trellis_queue::{BatchItem, Command, UndeliveredJobs, WorkerInfo};
 use trellis_rpc::codec::BatchBuilder;
 use trellis_types::{ConnectionId, IncarnationId, TubeName, limits};
 
+use crate::concurrency::Concurrency;
+
 /// Describes one item of a batch, so that its result can be dispatched when the batch is applied. All variants except
 /// `Request` are *internal* items, which the node generates itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -80,6 +82,11 @@ pub(crate) struct BatchQueue {
     last_seq: u64,
     /// No batch up to this ID is still unsent.
     last_sent_id: u64,
+    /// The items that wait for a batch that is sent anyway. Each session adds at most one, after a batch of its own, so
+    /// their number stays near the connection limit.
+    deferred: Vec<PendingItem>,
+    deferred_seen_at: Option<Instant>,
+    pub(crate) concurrency: Concurrency,
 }
 
 impl BatchQueue {
@@ -114,6 +121,21 @@ impl BatchQueue {
         batch.id
     }
 
+    /// Adds an internal item to the next batch that is sent, without creating a batch for it.
+    pub(crate) fn defer(&mut self, pending: PendingItem) {
+        self.deferred.push(pending);
+    }
+
+    /// Returns the `now` of the first call that found the current deferred items, or `None` if there are none.
+    pub(crate) fn deferred_since(&mut self, now: Instant) -> Option<Instant> {
+        (!self.deferred.is_empty()).then(|| *self.deferred_seen_at.get_or_insert(now))
+    }
+
+    pub(crate) fn take_deferred(&mut self) -> Vec<PendingItem> {
+        self.deferred_seen_at = None;
+        std::mem::take(&mut self.deferred)
+    }
+
     /// Returns whether a leader may have received the batch, so that it can no longer be withdrawn.
     pub(crate) fn is_sent(&self, id: u64) -> bool {
         id <= self.last_sent_id
@@ -140,7 +162,17 @@ impl BatchQueue {
         if self.must_wait_for_inflight() {
             return None;
         }
-        let batch = self.unsent.pop_front()?;
+        let mut batch = self.unsent.pop_front()?;
+        self.concurrency
+            .observe(batch.items.len() + self.inflight.len());
+        while batch.has_capacity_for(INTERNAL_ITEM_BYTES)
+            && let Some(pending) = self.deferred.pop()
+        {
+            batch.push(&internal_item(&pending), pending, None, 0);
+        }
+        if self.deferred.is_empty() {
+            self.deferred_seen_at = None;
+        }
         self.last_seq += 1;
         self.last_sent_id = batch.id;
         self.inflight.push_back(InflightBatch {
@@ -210,6 +242,8 @@ impl BatchQueue {
     pub(crate) fn reset(&mut self) {
         self.unsent.clear();
         self.inflight.clear();
+        self.deferred.clear();
+        self.deferred_seen_at = None;
         self.last_seq = 0;
         self.last_sent_id = self.last_id;
     }

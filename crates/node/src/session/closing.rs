@@ -18,7 +18,7 @@ impl SessionTable {
         let reply_queue = self
             .sessions
             .get(&id)
-            .filter(|session| session.is_replicated);
+            .filter(|session| session.is_replicated && !self.may_defer_close(session));
         let Some(reply_queue) = reply_queue.map(|session| session.reply_queue.clone()) else {
             self.close(id, Some(CloseReason::Quit));
             return;

@@ -70,6 +70,12 @@ impl DeliveryState {
         required.term <= self.lease.term && required.expiry <= self.lease.expiry
     }
 
+    /// Returns whether the lease is still running at the cluster time `now`. The leader cannot have suspended the node
+    /// before it ends.
+    pub(super) fn is_running(&self, now: Timestamp) -> bool {
+        now < self.lease.expiry
+    }
+
     /// No client has been sent a reservation with this sequence number or a later one.
     pub(super) fn next_sequence(&self) -> u64 {
         self.next_sequence

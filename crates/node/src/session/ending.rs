@@ -108,9 +108,13 @@ impl SessionTable {
                 lost: cause == EndCause::Disconnected,
                 orphan_ms: if orphans { self.orphan_ms } else { 0 },
             };
-            self.pending_closes.insert(id, None);
-            self.outbound
-                .push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
+            if self.may_defer_close(&session) {
+                self.outbound.batches.defer(pending);
+            } else {
+                self.pending_closes.insert(id, None);
+                self.outbound
+                    .push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
+            }
         }
         session.reply_queue.set_full(false);
         let mut must_deliver = session.enqueue_replies();
@@ -126,6 +130,7 @@ impl SessionTable {
     /// Refuses new sessions, and closes each existing one once its requests are answered. Blocked reserves are aborted.
     pub(crate) fn begin_shutdown(&mut self, now: Instant) {
         self.shutting_down = true;
+        self.stop_deferring_cleanup();
         let ids: Vec<ConnectionId> = self.sessions.keys().copied().collect();
         // All waits must end before any reservation is released, or the closing sessions would receive each other's
         // jobs.

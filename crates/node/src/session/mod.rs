@@ -31,6 +31,7 @@
 
 mod apply;
 mod batches;
+mod cleanup;
 mod closing;
 mod delivery_lease;
 mod drain;

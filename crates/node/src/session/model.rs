@@ -296,7 +296,7 @@ impl ModelSessionTable {
                 continue;
             }
             if machine.would_reserve(&poll.tubes) || machine.has_reservations(session) {
-                self.table.submit_poll(&poll.read, now);
+                self.table.submit_after_read(&poll.read, now);
                 self.run_effects();
             } else {
                 remaining.push(poll);

@@ -20,6 +20,8 @@ pub(crate) struct Outbound {
     pub(crate) supports_identify: bool,
     /// Whether the cluster's feature level supports orphaned reservations, claims and kept pauses (ADR 0021).
     pub(crate) supports_orphans: bool,
+    /// Whether the cluster has feature level 4, from which nodes keep idle references and defer closes.
+    pub(crate) is_at_level_4: bool,
 }
 
 impl Outbound {
@@ -30,6 +32,7 @@ impl Outbound {
             budget,
             supports_identify: false,
             supports_orphans: false,
+            is_at_level_4: false,
         }
     }
 
@@ -43,6 +46,13 @@ impl Outbound {
     ) -> u64 {
         self.budget.charge(bytes);
         self.batches.push(item, pending, waiting_since, bytes)
+    }
+
+    /// Adds the deferred items to a batch now.
+    pub(crate) fn submit_deferred(&mut self) {
+        for pending in self.batches.take_deferred() {
+            self.push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
+        }
     }
 
     /// Submits a command that sets or clears this incarnation's reference to `tube`, and returns its batch's ID.
@@ -60,9 +70,17 @@ impl Outbound {
         self.push(&internal_item(&pending), pending, waiting_since, bytes)
     }
 
-    /// Removes one session's reference to a tube. Removing the last one also clears the replicated reference.
+    /// Removes one session's reference to a tube. Removing the last one clears the replicated reference, unless that
+    /// is kept for later sessions.
     pub(crate) fn remove_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) {
         if self.tubes.remove(tube, kind) {
+            self.submit_tube_ref(tube.clone(), false, None, None);
+        }
+    }
+
+    /// Clears the replicated reference to `tube` if it is idle.
+    pub(crate) fn clear_idle_ref(&mut self, tube: &TubeName) {
+        if self.tubes.stop_keeping(tube) {
             self.submit_tube_ref(tube.clone(), false, None, None);
         }
     }
@@ -70,7 +88,7 @@ impl Outbound {
     /// Like [`Self::remove_tube_ref`], for a session that the cluster has ended. Its client is expected to reconnect,
     /// so the tube's pause is kept if the feature level allows it.
     pub(crate) fn abandon_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) {
-        if !self.tubes.remove(tube, kind) {
+        if !(self.tubes.remove(tube, kind) || self.tubes.stop_keeping(tube)) {
             return;
         }
         if self.supports_orphans {

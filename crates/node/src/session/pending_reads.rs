@@ -18,14 +18,14 @@ impl SessionTable {
         }
     }
 
-    /// Submits a zero-timeout reserve through the log, because a read cannot answer it: a job is ready, or the session
-    /// has reservations.
-    pub(crate) fn submit_poll(&mut self, read: &PendingRead, now: Instant) {
+    /// Submits a command through the log, because its read cannot answer it. For a poll, a job is ready or the session
+    /// has reservations. For a `pause-tube`, the tube may be in use.
+    pub(crate) fn submit_after_read(&mut self, read: &PendingRead, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&read.connection)
             && let Some(index) = session.slot_index(read.slot)
             && matches!(session.slots[index].state, RequestState::Reading)
         {
-            session.submit_poll(index, now, &mut self.outbound);
+            session.submit_after_read(index, now, &mut self.outbound);
             self.remove_active_read(read);
             self.drive(read.connection, now, None);
         }

@@ -28,6 +28,15 @@ pub(crate) enum ReadQuery {
     StatsTube(TubeName),
     Stats,
     ListTubes,
+    /// Whether the tube of a `pause-tube` is unused. If it is not, the command is submitted.
+    BeforePause(TubeName),
     /// Whether the session that has reserved this job still exists. If it does not, the claim is submitted again.
     Holder(JobId, SessionId),
+}
+
+impl ReadQuery {
+    /// Returns whether this read decides the outcome of a command. It then needs a read index even if reads are local.
+    pub(crate) fn is_for_command(&self) -> bool {
+        matches!(self, Self::Poll(_) | Self::BeforePause(_))
+    }
 }

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use trellis_queue::Machine;
-use trellis_types::{ConnectionId, IncarnationId, SessionId, TubeName, limits};
+use trellis_types::{ConnectionId, IncarnationId, SessionId, Timestamp, TubeName, limits};
 
 use super::{
     DeliveryLease, Effects, Outbound, Phase, SessionKind,
@@ -396,6 +396,14 @@ impl SessionTable {
                 self.delivery.withholding_sessions.push(id);
             }
             self.drive(id, now, None);
+        }
+    }
+
+    /// Returns the open incarnation if its delivery lease is running at the cluster time `now`.
+    pub(crate) fn leased_incarnation(&self, now: Timestamp) -> Option<IncarnationId> {
+        match self.phase {
+            Phase::Open(incarnation) if self.delivery.is_running(now) => Some(incarnation),
+            _ => None,
         }
     }
 

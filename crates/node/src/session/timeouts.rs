@@ -19,7 +19,9 @@ use crate::{CloseReason, SessionReply};
 
 impl SessionTable {
     /// Fails the requests that have timed out at `now`, and closes connections that have waited too long after `quit`.
+    /// It also submits overdue cleanup.
     pub(crate) fn check_timeouts(&mut self, now: Instant) {
+        self.submit_overdue_cleanup(now);
         let Some(cutoff) = now.checked_sub(self.commit_timeout) else {
             return;
         };

@@ -102,6 +102,9 @@ impl ApplyObserver for DataPlaneObserver {
         let now = time::now();
         let mut sessions = self.context.sessions.lock();
         sessions.metrics.observe_entry(&outcome.events);
+        for tube in &outcome.paused {
+            sessions.on_tube_paused(tube);
+        }
         let entry = AppliedEntry {
             term: position.term,
             machine,

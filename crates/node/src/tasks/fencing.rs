@@ -70,10 +70,10 @@ pub(crate) async fn check_timeouts(context: Arc<NodeContext>) {
     // Even when idle, check often enough to notice a new command well before it times out.
     let idle_interval =
         (context.settings.commit_timeout / 2).clamp(BUSY_CHECK_INTERVAL, IDLE_CHECK_INTERVAL);
-    let mut delay = BUSY_CHECK_INTERVAL;
+    let mut next_check = time::next_tick(BUSY_CHECK_INTERVAL);
     loop {
-        // Sleep for the delay, or until a throttled kick needs an earlier check.
-        let _ = tokio::time::timeout(delay, context.timeouts_wakeup.notified()).await;
+        // A throttled kick may need an earlier check.
+        let _ = tokio::time::timeout_at(next_check, context.timeouts_wakeup.notified()).await;
         let now = time::now();
         context.discards.lock().flush(now);
         let last_contact = *context.last_leader_contact.lock();
@@ -92,18 +92,19 @@ pub(crate) async fn check_timeouts(context: Arc<NodeContext>) {
             next_kick = sessions.resume_throttled_kicks(now);
             sessions.has_pending_work()
         });
-        delay = if is_busy {
+        let interval = if is_busy {
             BUSY_CHECK_INTERVAL
         } else {
             idle_interval
         };
+        next_check = time::next_tick(interval);
         if let Some(check_at) =
             last_contact.and_then(|last_contact| next_fence_check(last_contact + fence_after, now))
         {
-            delay = delay.min(check_at.saturating_duration_since(time::now()));
+            next_check = next_check.min(check_at.into());
         }
         if let Some(next_kick) = next_kick {
-            delay = delay.min(next_kick.saturating_duration_since(time::now()));
+            next_check = next_check.min(next_kick.into());
         }
     }
 }

@@ -7,16 +7,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::BoxStream};
+use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::debug;
 use trellis_consensus::{Consensus, Role, time};
 use trellis_rpc::pb::{self, forward_downstream::FromLeader, forward_upstream::ToLeader};
 use trellis_types::{IncarnationId, NodeId, Timestamp};
 
-use super::leader::serve_forward;
+use super::leader::{Downstream, IncomingStream, open_local_stream};
 use crate::{
     PeerCalls,
     context::NodeContext,
@@ -33,8 +32,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// A ping proves that the leader is valid only if a majority acknowledged that leader within this time (design 7.5).
 const QUORUM_AGE_MAX_MS: u64 = 1_000;
-
-type Downstream = BoxStream<'static, Result<pb::ForwardDownstream, Status>>;
 
 /// Keeps a stream open to the leader while this node has an incarnation. Returns when consensus stops.
 pub(crate) async fn run_forwarder(
@@ -121,30 +118,34 @@ impl ForwardStream<'_> {
         role: &mut watch::Receiver<Role>,
         phase: &mut watch::Receiver<Phase>,
     ) -> bool {
-        let (upstream, messages) = mpsc::channel(UPSTREAM_MESSAGES_MAX);
-        let mut downstream = match self.open(peers, messages).await {
-            Ok(downstream) => downstream,
+        let (upstream, downstream) = match self.open(peers).await {
+            Ok(stream) => stream,
             Err(error) => {
                 debug!(leader = %self.leader, %error, "no stream to the leader");
                 return false;
             }
         };
-        let resets_at_open = self.context.with_sessions(|table| table.stream_resets());
-        let open = ToLeader::Open(pb::ForwardOpen {
-            incarnation: Some(pb::IncarnationId {
-                node: self.incarnation.node.0,
-                epoch: self.incarnation.epoch.0,
-            }),
-            term: self.term,
-        });
-        if !send(&upstream, open) {
-            return false;
+        let received_ping = self.exchange(&upstream, downstream, role, phase).await;
+        if let Upstream::Local(stream) = upstream {
+            stream.close().await;
         }
+        received_ping
+    }
+
+    /// Sends batches and answers pings until the stream must end. Returns whether any ping was received.
+    async fn exchange(
+        &self,
+        upstream: &Upstream,
+        mut downstream: Downstream,
+        role: &mut watch::Receiver<Role>,
+        phase: &mut watch::Receiver<Phase>,
+    ) -> bool {
+        let resets_at_open = self.context.with_sessions(|table| table.stream_resets());
         for (_, batch) in self
             .context
             .with_sessions(|table| table.inflight_batches(self.incarnation))
         {
-            if !send(&upstream, ToLeader::Batch(batch)) {
+            if !upstream.send(ToLeader::Batch(batch)).await {
                 return false;
             }
         }
@@ -159,7 +160,7 @@ impl ForwardStream<'_> {
                 .context
                 .with_sessions(|table| table.send_next(self.incarnation))
             {
-                if !send(&upstream, ToLeader::Batch(batch)) {
+                if !upstream.send(ToLeader::Batch(batch)).await {
                     return received_ping;
                 }
             }
@@ -199,7 +200,7 @@ impl ForwardStream<'_> {
                     pending_lease = Some((ping.lease_min_applied_index, DeliveryLease { term, expiry }));
                     let applied = *applied.borrow();
                     let IncidentReport { total: incidents, queues: queue_incidents } = self.context.incidents();
-                    if !send(&upstream, ToLeader::Pong(pb::Pong { number, applied, incidents, queue_incidents })) {
+                    if !upstream.send(ToLeader::Pong(pb::Pong { number, applied, incidents, queue_incidents })).await {
                         return true;
                     }
                 }
@@ -208,8 +209,13 @@ impl ForwardStream<'_> {
                         return received_ping;
                     }
                 }
-                // Yielding lets the other tasks that are ready to run add their commands to the same batch.
-                () = self.context.forwarder_wakeup.notified() => tokio::task::yield_now().await,
+                () = self.context.forwarder_wakeup.notified() => {
+                    // Yielding lets the other tasks that are ready to run add their commands to the same batch.
+                    let concurrency = self.context.sessions.lock().outbound.batches.concurrency;
+                    if !concurrency.is_sequential() {
+                        tokio::task::yield_now().await;
+                    }
+                }
                 changed = role.changed() => {
                     let target = leader_and_term(*role.borrow_and_update());
                     let leader = target.map(|(leader, term)| (leader.unwrap_or(self.context.node_id), term));
@@ -226,22 +232,26 @@ impl ForwardStream<'_> {
         }
     }
 
-    async fn open(
-        &self,
-        peers: &Arc<dyn PeerCalls>,
-        messages: mpsc::Receiver<pb::ForwardUpstream>,
-    ) -> Result<Downstream, Status> {
+    async fn open(&self, peers: &Arc<dyn PeerCalls>) -> Result<(Upstream, Downstream), Status> {
         if self.leader == self.context.node_id {
-            let upstream = ReceiverStream::new(messages).map(Ok);
-            return Ok(serve_forward(
-                self.context.clone(),
-                Some(self.context.node_id),
-                upstream,
-            ));
+            let opened = open_local_stream(self.context, self.incarnation, self.term).await;
+            let (stream, downstream) =
+                opened.map_err(|reason| Status::unavailable(reason.as_str_name()))?;
+            return Ok((Upstream::Local(stream), downstream));
         }
-        tokio::time::timeout(OPEN_TIMEOUT, peers.forward(self.leader, messages))
+        let (sender, messages) = mpsc::channel(UPSTREAM_MESSAGES_MAX);
+        let downstream = tokio::time::timeout(OPEN_TIMEOUT, peers.forward(self.leader, messages))
             .await
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out opening the stream")))
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out opening the stream")))?;
+        let upstream = Upstream::Remote(sender);
+        let open = ToLeader::Open(pb::ForwardOpen {
+            incarnation: Some(self.incarnation.into()),
+            term: self.term,
+        });
+        match upstream.send(open).await {
+            true => Ok((upstream, downstream)),
+            false => Err(Status::unavailable("the stream was closed")),
+        }
     }
 
     fn on_ping(&self, ping: &pb::Ping) {
@@ -254,11 +264,22 @@ impl ForwardStream<'_> {
     }
 }
 
-/// Returns false if the channel is full or closed. The caller must then end the stream.
-fn send(upstream: &mpsc::Sender<pb::ForwardUpstream>, message: ToLeader) -> bool {
-    upstream
-        .try_send(pb::ForwardUpstream {
-            to_leader: Some(message),
-        })
-        .is_ok()
+/// The sending side of a forward stream.
+enum Upstream {
+    Remote(mpsc::Sender<pb::ForwardUpstream>),
+    /// This node is the leader.
+    Local(IncomingStream),
+}
+
+impl Upstream {
+    /// Returns false if the stream is full or closed. The caller must then end it.
+    async fn send(&self, message: ToLeader) -> bool {
+        match self {
+            Self::Remote(sender) => {
+                let to_leader = Some(message);
+                sender.try_send(pb::ForwardUpstream { to_leader }).is_ok()
+            }
+            Self::Local(stream) => stream.receive(message).await.is_ok(),
+        }
+    }
 }

@@ -13,14 +13,11 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Semaphore;
 use tracing::debug;
-use trellis_consensus::{BodyStore, Role, time};
+use trellis_consensus::{BodyStore, time};
 use trellis_queue::{Machine, TubeView};
-use trellis_types::{JobId, Timestamp};
+use trellis_types::{JobId, Timestamp, TubeName};
 
-use super::{
-    claims::await_holder,
-    stats::{self, ClusterCounters},
-};
+use super::{claims::await_holder, read_index::read_index, stats, unused_tubes::find_unused_tubes};
 use crate::{
     ReadConsistency, SessionReply, TubeStats,
     context::{NodeContext, RunningParts, submit_ready_polls, wait_for_closing_sessions},
@@ -68,7 +65,7 @@ pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts
     }
 }
 
-/// With `reads = "local"`, executes all reads except polls at once. Returns the reads that need a read index.
+/// With `reads = "local"`, executes all reads at once, except those for commands. Returns the reads that need a read index.
 fn serve_local_reads(
     context: &Arc<NodeContext>,
     running: &RunningParts,
@@ -78,7 +75,7 @@ fn serve_local_reads(
     if context.settings.reads == ReadConsistency::Local {
         let (polls, others): (Vec<_>, Vec<_>) = reads
             .into_iter()
-            .partition(|pending| matches!(pending.query, ReadQuery::Poll(_)));
+            .partition(|pending| pending.query.is_for_command());
         execute_reads(
             context,
             running,
@@ -136,34 +133,6 @@ async fn serve_read_batch(
     }
 }
 
-/// Gets a read index and the cluster time from the leader, which may be this node.
-pub(crate) async fn read_index(
-    context: &NodeContext,
-    running: &RunningParts,
-) -> Result<(u64, Timestamp), String> {
-    let role = *running.consensus.role().borrow();
-    match role {
-        Role::Leader { .. } => context
-            .read_index()
-            .await
-            .map_err(|status| status.message().to_owned()),
-        Role::Follower {
-            leader: Some(leader),
-            ..
-        }
-        | Role::Learner {
-            leader: Some(leader),
-            ..
-        } => running
-            .peers
-            .read_index(leader)
-            .await
-            .map(|reply| (reply.index, Timestamp(reply.cluster_time_ms)))
-            .map_err(|status| status.message().to_owned()),
-        _ => Err("no leader".to_owned()),
-    }
-}
-
 /// Executes the reads on this node's state machine at the cluster time `timestamp`. The caller has ensured that the
 /// state is recent enough.
 fn execute_reads(
@@ -186,17 +155,17 @@ fn execute_reads(
         ));
         false
     });
-    // Each reply lists every tube, and only the reply budget limits their total size, so they are built and delivered
-    // one at a time.
-    for pending in reads.extract_if(.., |pending| matches!(pending.query, ReadQuery::ListTubes)) {
-        let list =
-            |machine: &Machine| read_machine(machine, timestamp, &pending.query, &*context.bodies);
-        let reply = running.consensus.with_machine(list);
-        complete_reads(context, [(pending, reply)]);
+    let lists = |pending: &mut PendingRead| matches!(pending.query, ReadQuery::ListTubes);
+    let lists: Vec<_> = reads.extract_if(.., lists).collect();
+    if !lists.is_empty() {
+        tokio::spawn(list_tubes(context.clone(), running.clone(), lists));
     }
-    let (stats_reads, other_reads): (Vec<_>, Vec<_>) = reads
-        .into_iter()
-        .partition(|pending| matches!(pending.query, ReadQuery::Stats | ReadQuery::StatsTube(_)));
+    let (remote_reads, other_reads): (Vec<_>, Vec<_>) = reads.into_iter().partition(|pending| {
+        matches!(
+            pending.query,
+            ReadQuery::Stats | ReadQuery::StatsTube(_) | ReadQuery::BeforePause(_)
+        )
+    });
     let replies: Vec<_> = running.consensus.with_machine(|machine| {
         let now = timestamp.max(machine.now());
         other_reads
@@ -205,10 +174,20 @@ fn execute_reads(
             .collect()
     });
     complete_reads(context, other_reads.into_iter().zip(replies));
-    for pending in stats_reads {
+    for pending in remote_reads {
         let (context, running) = (context.clone(), running.clone());
         tokio::spawn(async move {
-            let reply = read_stats(&context, &running, &pending.query, timestamp).await;
+            let reply = match &pending.query {
+                ReadQuery::StatsTube(tube) => stats_tube(&context, &running, tube, timestamp).await,
+                ReadQuery::BeforePause(tube) if is_unused(&context, &running, tube).await => {
+                    SessionReply::NotFound
+                }
+                ReadQuery::BeforePause(_) => {
+                    let now = time::now();
+                    return context.with_sessions(|table| table.submit_after_read(&pending, now));
+                }
+                _ => server_stats(&context, &running).await,
+            };
             complete_reads(&context, [(pending, reply)]);
         });
     }
@@ -253,46 +232,65 @@ fn read_machine(
             .map_or(SessionReply::NotFound, |view| {
                 SessionReply::JobStats(Box::new(view))
             }),
-        ReadQuery::ListTubes => SessionReply::Tubes(machine.tubes().cloned().collect()),
         // These need other nodes, so `execute_reads` handles them separately.
-        ReadQuery::Stats | ReadQuery::StatsTube(_) | ReadQuery::Holder(..) => {
-            SessionReply::InternalError
-        }
+        ReadQuery::ListTubes
+        | ReadQuery::Stats
+        | ReadQuery::StatsTube(_)
+        | ReadQuery::BeforePause(_)
+        | ReadQuery::Holder(..) => SessionReply::InternalError,
     }
 }
 
-/// Executes `stats` or `stats-tube`, which combine the state machine with the counters of all members.
-async fn read_stats(
+async fn list_tubes(context: Arc<NodeContext>, running: RunningParts, reads: Vec<PendingRead>) {
+    let unused = find_unused_tubes(&context, &running, None).await;
+    // Each reply lists every tube, and only the reply budget limits their total size, so they are built and delivered
+    // one at a time.
+    for pending in reads {
+        let tubes = running.consensus.with_machine(|machine| {
+            let visible = machine.tubes().filter(|tube| !unused.hides(machine, tube));
+            visible.cloned().collect()
+        });
+        complete_reads(&context, [(pending, SessionReply::Tubes(tubes))]);
+    }
+}
+
+async fn is_unused(context: &NodeContext, running: &RunningParts, tube: &TubeName) -> bool {
+    let unused = find_unused_tubes(context, running, Some(tube)).await;
+    let consensus = &running.consensus;
+    consensus.with_machine(|machine| unused.hides(machine, tube))
+}
+
+/// Executes `stats`, which combines the state machine with the counters of all members.
+async fn server_stats(context: &Arc<NodeContext>, running: &RunningParts) -> SessionReply {
+    let (counters, unused) = tokio::join!(
+        stats::collect_counters(context, running, None),
+        find_unused_tubes(context, running, None),
+    );
+    let view = running.consensus.with_machine(|machine| {
+        let mut view = machine.server();
+        view.tubes -= unused.count(machine);
+        view
+    });
+    SessionReply::ServerStats(Box::new(counters.into_server_stats(context, running, view)))
+}
+
+/// Executes `stats-tube`, which combines the state machine with the counters of all members.
+async fn stats_tube(
     context: &Arc<NodeContext>,
     running: &RunningParts,
-    read: &ReadQuery,
+    tube: &TubeName,
     timestamp: Timestamp,
 ) -> SessionReply {
-    let tube = match read {
-        ReadQuery::StatsTube(tube) => Some(tube),
-        _ => None,
-    };
-    if let Some(tube) = tube
-        && running
-            .consensus
-            .with_machine(|machine| machine.tube(tube, timestamp.max(machine.now())))
-            .is_none()
-    {
+    let view = |machine: &Machine| machine.tube(tube, timestamp.max(machine.now()));
+    if running.consensus.with_machine(view).is_none() {
         return SessionReply::NotFound;
     }
-    let counters: ClusterCounters = stats::collect_counters(context, running, tube).await;
-    let Some(tube) = tube else {
-        let view = running.consensus.with_machine(Machine::server);
-        return SessionReply::ServerStats(Box::new(
-            counters.into_server_stats(context, running, view),
-        ));
-    };
-    let view = running
-        .consensus
-        .with_machine(|machine| machine.tube(tube, timestamp.max(machine.now())));
-    match view {
-        None => SessionReply::NotFound,
-        Some(view) => SessionReply::TubeStats(Box::new(TubeStats {
+    let (counters, is_unused) = tokio::join!(
+        stats::collect_counters(context, running, Some(tube)),
+        is_unused(context, running, tube),
+    );
+    match running.consensus.with_machine(view) {
+        Some(view) if !is_unused => SessionReply::TubeStats(Box::new(TubeStats {
             view: TubeView {
                 waiting: view.waiting.saturating_add(counters.waiting),
                 ..view
@@ -300,5 +298,6 @@ async fn read_stats(
             using: counters.using,
             watching: counters.watching,
         })),
+        _ => SessionReply::NotFound,
     }
 }

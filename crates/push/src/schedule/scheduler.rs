@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use tokio::{sync::watch, time::Instant};
-use trellis_node::{CommandError, DataPlane, Node};
+use trellis_node::{CommandError, DataPlane, Node, time};
 use trellis_queue::managed::{
     DocumentKind, IdempotencyKey, QueueError, ReplaceDocument, SendCommand, SendOutcome,
 };
@@ -64,7 +64,7 @@ pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver
     let mut last_maintenance = Instant::now();
     let mut unused = UnusedQueues::default();
     while !*stop.borrow_and_update() {
-        let mut pause = POLL_INTERVAL;
+        let mut next_check = time::next_tick(POLL_INTERVAL);
         if data_plane.is_leader() && is_outgoing_on(&node) {
             refresh_cache(&data_plane, &mut cached);
             let now_ms = i64::try_from(data_plane.wall_ms()).unwrap_or(i64::MAX);
@@ -87,13 +87,14 @@ pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver
                 let until_due_ms =
                     next.map_or(i64::MAX, |next| next.saturating_mul(1_000) - now_ms);
                 let until_due_ms = u64::try_from(until_due_ms).unwrap_or_default().max(5);
-                pause = pause.min(Duration::from_millis(until_due_ms));
+                let until_due = Duration::from_millis(until_due_ms).min(POLL_INTERVAL);
+                next_check = next_check.min((time::now() + until_due).into());
             } else {
                 execute_updates(&data_plane, &mut cached, updates, concurrency).await;
                 continue;
             }
         }
-        let _ = tokio::time::timeout(pause, stop.changed()).await;
+        let _ = tokio::time::timeout_at(next_check, stop.changed()).await;
     }
 }
 

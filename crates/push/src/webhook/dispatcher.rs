@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
-use trellis_node::Node;
+use trellis_node::{Node, time};
 use trellis_queue::managed::QueueConfig;
 use trellis_types::TubeName;
 
@@ -61,7 +61,7 @@ impl Dispatcher {
             }
             let blocked = i64::try_from(self.blocked_count()).unwrap_or(i64::MAX);
             self.shared.metrics.open_breakers.set(blocked);
-            let _ = tokio::time::timeout(POLL_INTERVAL, stop.changed()).await;
+            let _ = tokio::time::timeout_at(time::next_tick(POLL_INTERVAL), stop.changed()).await;
         }
         self.reconcile(BTreeMap::new());
         self.shared.tasks.close();

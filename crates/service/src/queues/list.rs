@@ -30,6 +30,7 @@ pub(crate) async fn list(
     let node = cx.local.node()?;
     let local_page = async {
         cx.local.catch_up().await?;
+        let unused = node.data_plane().unused_tubes(None).await;
         let (node, push, caller) = (node.clone(), cx.local.push()?.clone(), cx.caller.clone());
         let reading = tokio::task::spawn_blocking(move || {
             let may_read = |queue: &str| caller.may(Permission::Queue(Access::Read, queue));
@@ -47,6 +48,7 @@ pub(crate) async fn list(
                 prefix: &query.prefix,
                 after: &query.cursor,
                 visible: (!may_read("*")).then_some(&may_read as &dyn Fn(&str) -> bool),
+                unused: &unused,
                 retain: query
                     .needs_attention
                     .then_some(&retain_needing_attention as &dyn Fn(&mut Vec<QueueSummary>)),

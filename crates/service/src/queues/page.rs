@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 use trellis_api::queues::{QueueSummary, QueueTotals};
-use trellis_node::{ClusterHandle, Node};
+use trellis_node::{ClusterHandle, Node, UnusedTubes};
 use trellis_queue::{Machine, TubeView};
 use trellis_types::{Timestamp, TubeName};
 
@@ -97,6 +97,8 @@ pub struct QueueFilter<'a> {
     /// Returns whether the caller may see a tube. Hidden tubes are also left out of the totals. `None` allows all
     /// tubes.
     pub visible: Option<&'a dyn Fn(&str) -> bool>,
+    /// The tubes that beanstalkd would have removed. They are neither listed nor counted.
+    pub unused: &'a UnusedTubes,
     /// A further filter, which is called while the state machine is not locked.
     pub retain: Option<RetainFn<'a>>,
 }
@@ -148,7 +150,7 @@ pub fn list_page(
     let next = queues.last().map(|last| last.name.clone());
     let cluster_totals = |machine: &Machine| {
         let cluster_totals = totals(machine);
-        let queues = cluster_totals.queues.saturating_sub(scanned.foreign_tubes);
+        let queues = cluster_totals.queues.saturating_sub(scanned.skipped_tubes);
         QueueTotals {
             queues,
             ..cluster_totals
@@ -169,8 +171,8 @@ pub fn list_page(
 struct ScanTotals {
     /// The totals of the visible tubes. They are computed only if the filter has a `visible` predicate.
     totals: QueueTotals,
-    /// The number of tubes that another group lists.
-    foreign_tubes: u64,
+    /// The number of tubes that are unused, or that another group lists.
+    skipped_tubes: u64,
 }
 
 /// Scans up to [`TUBES_PER_SCAN`] tubes from `offset` on, updates `scanned`, and returns those that match. Returns
@@ -189,8 +191,8 @@ fn scan(
         tubes.peek()?;
         let mut summaries = Vec::new();
         for tube in tubes {
-            if belongs_to_other_group(machine, tube) {
-                scanned.foreign_tubes += 1;
+            if belongs_to_other_group(machine, tube) || filter.unused.hides(machine, tube) {
+                scanned.skipped_tubes += 1;
                 continue;
             }
             if filter.visible.is_some()

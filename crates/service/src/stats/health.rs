@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use trellis_api::{queues::QueueSummary, status::QueueCondition};
-use trellis_node::Node;
+use trellis_node::{Node, UnusedTubes};
 
 use crate::{QueueFilter, QueueOrder, list_page};
 use trellis_push::{OutgoingMode, Push, Schedule};
@@ -43,6 +43,7 @@ impl QueueHealth {
             prefix: "",
             after: "",
             visible: None,
+            unused: &UnusedTubes::default(),
             retain: Some(&consume),
         };
         let totals = list_page(node, filter, QueueOrder::Name, 0).totals;

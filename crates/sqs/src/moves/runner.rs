@@ -7,9 +7,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::{
     task::JoinHandle,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 use trellis_api::{Code, Problem};
+use trellis_node::time;
 use trellis_queue::{
     Machine,
     managed::{BulkOperation, DocumentKind},
@@ -30,7 +31,7 @@ pub async fn run_move_tasks(local: LocalQueues) {
     // until a version changes.
     let mut idle = BTreeMap::new();
     loop {
-        sleep(POLL_INTERVAL).await;
+        sleep_until(time::next_tick(POLL_INTERVAL)).await;
         workers.retain(|_, worker| !worker.is_finished());
         if !is_leader(&local) {
             continue;

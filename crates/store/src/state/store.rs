@@ -393,6 +393,10 @@ impl StateStore for RocksStateStore {
     /// here may be out of date.
     fn log_flushed(&self, _: u64) {}
 
+    fn needs_log_progress(&self) -> bool {
+        false
+    }
+
     fn on_lost_commits(&self, reason: &str) {
         self.context
             .failure

@@ -67,22 +67,9 @@ pub(super) fn api_connections(descriptors: Option<usize>, clients: usize) -> usi
     (remaining / 4).min(limits::API_CONNECTIONS_MAX)
 }
 
-/// Returns the number of Tokio worker threads: half the cores, rounded up.
-///
-/// The log, the state store and RocksDB have their own threads, and slow work runs on other threads too. Moving a task
-/// between workers costs more than most tasks do.
-pub(super) fn worker_threads(cores: usize) -> usize {
-    cores.div_ceil(2)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn worker_threads_are_half_the_cores_rounded_up() {
-        assert_eq!([1, 2, 3, 4, 64].map(worker_threads), [1, 1, 2, 2, 32]);
-    }
 
     #[test]
     fn clients_leave_descriptors_for_storage_and_peers() {

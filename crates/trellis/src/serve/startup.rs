@@ -7,7 +7,7 @@
 use std::sync::{Arc, OnceLock};
 
 use prometheus_client::registry::Registry;
-use tokio::sync::watch;
+use tokio::{runtime::Handle, sync::watch};
 use trellis_beanstalk::Frontend;
 use trellis_consensus::BuildError;
 use trellis_http::{AdfSettings, AdminPort, AdminState, ApiPort, ApiSettings, Metrics};
@@ -24,6 +24,7 @@ use super::{
     metrics::{self, MetricsCollector},
     open::{check_can_rejoin, open_store, will_open_empty},
     process::PidFile,
+    runtimes,
     security::PortSecurity,
     signals::{Signals, wait_for_stop_signal},
     storage::{DiskIdentity, Volume},
@@ -34,13 +35,15 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// Opens storage, starts the node and its frontends, and returns when the node has stopped.
+/// Opens storage, starts the node and its frontends, and returns when the node has stopped. `requests` is the runtime
+/// for work that can run in parallel.
 pub(super) async fn run(
     settings: Arc<Settings>,
     frontend: Frontend,
     admin: AdminPort,
     security: PortSecurity,
     (api, adf): (Option<ApiListener>, Option<AdfListener>),
+    requests: Handle,
 ) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let node_slot: Arc<OnceLock<Node>> = Arc::default();
@@ -88,7 +91,7 @@ pub(super) async fn run(
         backups: Arc::new(backups.clone()),
         registry: Arc::clone(&registry_slot),
         metrics: Arc::new(metrics),
-        runtime: tokio::runtime::Handle::current(),
+        runtime: Handle::current(),
     };
     security
         .secure_admin(admin)
@@ -97,7 +100,7 @@ pub(super) async fn run(
 
     if let Some(ApiListener { port, settings }) = api {
         let node = Arc::clone(&node_slot);
-        tokio::spawn(async move {
+        requests.spawn(async move {
             if let Err(error) = port.run(node, settings).await {
                 tracing::error!(%error, "the HTTP API listener has stopped");
             }
@@ -106,7 +109,7 @@ pub(super) async fn run(
 
     if let Some(adf) = adf {
         let node = Arc::clone(&node_slot);
-        tokio::spawn(async move {
+        requests.spawn(async move {
             let running = adf.port.run_adf(node, adf.settings, adf.pulls);
             if let Err(error) = running.await {
                 tracing::error!(%error, "the Adf listener has stopped");
@@ -166,11 +169,10 @@ pub(super) async fn run(
     node.data_plane().metrics().register(&mut registry);
     let push_metrics = PushMetrics::default();
     push_metrics.register(&mut registry);
-    let _ = push.set(Push::start(
-        node.clone(),
-        settings.push.clone(),
-        push_metrics,
-    ));
+    let _ = push.set({
+        let _runtime = requests.enter();
+        Push::start(node.clone(), settings.push.clone(), push_metrics)
+    });
     let price = settings.api.as_ref().and_then(|api| api.price_per_million);
     let service = QueueService::new(
         Arc::clone(&node_slot),
@@ -178,9 +180,9 @@ pub(super) async fn run(
         price,
         trellis_service::Capacity::for_memory(settings.memory_bytes_max),
     );
-    tokio::spawn(trellis_sqs::run_move_tasks(service.local().clone()));
-    node.groups()
-        .set_peer_api(Arc::new(trellis_sqs::PeerService(service)));
+    requests.spawn(trellis_sqs::run_move_tasks(service.local().clone()));
+    let peer_api = runtimes::run_on(requests, Arc::new(trellis_sqs::PeerService(service)));
+    node.groups().set_peer_api(peer_api);
     // Only this function sets the slots, so these calls cannot fail.
     let _ = registry_slot.set(registry);
     let _ = node_slot.set(node.clone());

@@ -17,6 +17,7 @@ impl BatchQueue {
     pub(crate) fn fingerprint(&self, start: Instant, hash: &mut impl Hasher) {
         let offset = |oldest: Option<Instant>| oldest.map(|oldest| oldest.duration_since(start));
         (self.last_seq, self.last_id - self.last_sent_id).hash(hash);
+        self.deferred.hash(hash);
         self.unsent.len().hash(hash);
         for batch in &self.unsent {
             (self.last_id - batch.id, offset(batch.oldest_waiting_since)).hash(hash);

@@ -65,8 +65,17 @@ impl SessionState {
                 ),
                 _,
             ) => {
-                self.reserved_jobs.remove(job);
+                let was_tracked = self.reserved_jobs.remove(job);
+                let has_ended = matches!(
+                    reply,
+                    SessionReply::Deleted
+                        | SessionReply::Released
+                        | SessionReply::Buried
+                        | SessionReply::NotFound
+                );
+                self.has_untracked_jobs |= was_tracked && !has_ended;
             }
+            (_, SessionReply::Pulled(_)) => self.has_untracked_jobs = true,
             _ => {}
         }
     }
@@ -74,6 +83,7 @@ impl SessionState {
     fn track_job(&mut self, job: JobId) {
         if self.reserved_jobs.len() >= TRACKED_JOBS_MAX {
             self.reserved_jobs.pop_first();
+            self.has_untracked_jobs = true;
         }
         self.reserved_jobs.insert(job);
     }

@@ -123,6 +123,15 @@ impl SessionState {
                 }
                 self.start_read(ReadQuery::Holder(job, holder), context)
             }
+            // An unused tube may still exist in the state machine, but must not be found.
+            SlotAction::Submit(Command::PauseTube { tube, .. })
+                if context.outbound.is_at_level_4 =>
+            {
+                if index > 0 {
+                    return false;
+                }
+                self.start_read(ReadQuery::BeforePause(tube), context)
+            }
             SlotAction::Submit(Command::Pull(pull)) if index == 0 && is_poll(&pull) => {
                 self.start_read(ReadQuery::Poll(vec![pull.tube]), context)
             }
@@ -216,21 +225,22 @@ impl SessionState {
         outbound.push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
     }
 
-    /// Submits a zero-timeout reserve or pull through the log, because its read could not answer it.
-    pub(crate) fn submit_poll(&mut self, index: usize, now: Instant, outbound: &mut Outbound) {
-        let request = self.slots[index].request.clone();
-        let bytes = request.memory_bytes() + self.tube_name_bytes(&request);
-        let command = match &request {
-            SessionRequest::Command(command) => (**command).clone(),
-            request => Command::Reserve {
-                tubes: match request {
-                    SessionRequest::Routed(routed) => routed.watched.clone(),
-                    _ => self.watched.clone(),
-                },
-                timeout: Some(Seconds(0)),
-            },
+    /// Submits a poll or a `pause-tube` through the log, because its read could not answer it.
+    pub(crate) fn submit_after_read(
+        &mut self,
+        index: usize,
+        now: Instant,
+        outbound: &mut Outbound,
+    ) {
+        let SlotAction::Submit(command) = self.action(index) else {
+            return;
         };
-        self.is_replicated |= !matches!(&command, Command::Pull(pull) if pull.lease);
+        let request = &self.slots[index].request;
+        let bytes = request.memory_bytes() + self.tube_name_bytes(request);
+        self.is_replicated |= match &command {
+            Command::Pull(pull) => !pull.lease,
+            command => matches!(command, Command::Reserve { .. }),
+        };
         let batch = self.submit(index, command, bytes, now, outbound);
         self.slots[index].state = RequestState::Submitted { batch };
     }

@@ -85,6 +85,8 @@ pub(crate) struct SessionState {
     /// The jobs that the session has reserved, according to its replies. A command for any other job is submitted as a
     /// claim.
     reserved_jobs: BTreeSet<JobId>,
+    /// Whether the session may have reserved a job that is not in `reserved_jobs`.
+    has_untracked_jobs: bool,
     /// During a drain, the time of the latest request or reply. Reserves are refused while this is set.
     pub(crate) quiet_since: Option<Instant>,
     /// The batch of the first pending claim, or of the first reserve that may block. While this is set, the session's
@@ -212,6 +214,7 @@ impl SessionState {
             blocked_reserves: 0,
             inflight_claims: 0,
             reserved_jobs: BTreeSet::new(),
+            has_untracked_jobs: false,
             quiet_since: None,
             blocking_batch: None,
             undelivered_jobs: Vec::new(),
@@ -254,6 +257,15 @@ impl SessionState {
     /// Returns whether a reserve of this session is blocked, or is in flight and may block.
     pub(crate) fn may_be_blocked(&self) -> bool {
         self.inflight_reserves + self.blocked_reserves > 0
+    }
+
+    /// Returns whether it is certain that the session has no reservation, no blocked reserve and no unapplied command.
+    pub(crate) fn is_known_idle(&self) -> bool {
+        let is_unstarted = self.queued == self.slots.len();
+        is_unstarted
+            && self.reserved_jobs.is_empty()
+            && self.undelivered_jobs.is_empty()
+            && !self.has_untracked_jobs
     }
 
     /// Returns whether closing the session now would lose no reply, except that of a blocked or aborted reserve and the

@@ -261,7 +261,7 @@ impl SessionFixture {
                         connection: read.connection,
                     };
                     if self.machine.would_reserve(tubes) || self.machine.has_reservations(session) {
-                        self.table.submit_poll(&read, self.now);
+                        self.table.submit_after_read(&read, self.now);
                         continue;
                     }
                     SessionReply::TimedOut

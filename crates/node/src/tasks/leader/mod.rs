@@ -6,4 +6,4 @@ mod stream;
 mod task;
 
 pub(crate) use role::watch_role;
-pub(crate) use stream::serve_forward;
+pub(crate) use stream::{Downstream, IncomingStream, open_local_stream, serve_forward};

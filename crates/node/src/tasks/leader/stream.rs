@@ -17,7 +17,7 @@ use trellis_rpc::{
     codec::check_batch,
     pb::{self, forward_downstream::FromLeader, forward_end::Reason, forward_upstream::ToLeader},
 };
-use trellis_types::{Epoch, IncarnationId, NodeId};
+use trellis_types::{IncarnationId, NodeId};
 
 use crate::{
     context::NodeContext,
@@ -29,30 +29,47 @@ use crate::{
 const LEADER_POLLS_MAX: u32 = 200;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Serves a forward stream, from another node or in-process from the leader itself. If `from` is given, the stream must
-/// belong to an incarnation of that node.
+/// The messages from the leader on a forward stream.
+pub(crate) type Downstream = BoxStream<'static, Result<pb::ForwardDownstream, Status>>;
+
+/// Serves the forward stream of another node. If `from` is given, the stream must belong to an incarnation of that
+/// node.
 pub(crate) fn serve_forward(
     context: Arc<NodeContext>,
     from: Option<NodeId>,
     upstream: impl Stream<Item = Result<pb::ForwardUpstream, Status>> + Send + 'static,
-) -> BoxStream<'static, Result<pb::ForwardDownstream, Status>> {
-    static NEXT_STREAM_ID: AtomicU64 = AtomicU64::new(1);
-    let stream = NEXT_STREAM_ID.fetch_add(1, Ordering::Relaxed);
-    let (downstream, receiver) = mpsc::channel(DOWNSTREAM_MESSAGES_MAX);
+) -> Downstream {
+    let (sender, downstream) = downstream_channel();
     tokio::spawn(async move {
-        if let Err(reason) = receive_messages(&context, from, stream, &downstream, upstream).await {
-            let _ = downstream.try_send(FromLeader::End(pb::ForwardEnd {
+        if let Err(reason) = receive_messages(&context, from, &sender, upstream).await {
+            let _ = sender.try_send(FromLeader::End(pb::ForwardEnd {
                 reason: reason.into(),
             }));
         }
     });
-    ReceiverStream::new(receiver)
-        .map(|downstream| {
-            Ok(pb::ForwardDownstream {
-                from_leader: Some(downstream),
-            })
+    downstream
+}
+
+/// Opens the leader's own stream. Its forwarder calls [`IncomingStream::receive`] directly, which saves a task wakeup
+/// per batch.
+pub(crate) async fn open_local_stream(
+    context: &NodeContext,
+    incarnation: IncarnationId,
+    term: u64,
+) -> Result<(IncomingStream, Downstream), Reason> {
+    let (sender, downstream) = downstream_channel();
+    let stream = IncomingStream::open(context, incarnation, term, sender).await?;
+    Ok((stream, downstream))
+}
+
+fn downstream_channel() -> (mpsc::Sender<FromLeader>, Downstream) {
+    let (sender, receiver) = mpsc::channel(DOWNSTREAM_MESSAGES_MAX);
+    let messages = ReceiverStream::new(receiver).map(|message| {
+        Ok(pb::ForwardDownstream {
+            from_leader: Some(message),
         })
-        .boxed()
+    });
+    (sender, messages.boxed())
 }
 
 /// Returns the leader task of `term`, or `None` if this node does not lead that term or the task does not start in
@@ -72,7 +89,6 @@ async fn wait_for_leader_task(context: &NodeContext, term: u64) -> Option<Leader
 async fn receive_messages(
     context: &NodeContext,
     from: Option<NodeId>,
-    stream: u64,
     downstream: &mpsc::Sender<FromLeader>,
     upstream: impl Stream<Item = Result<pb::ForwardUpstream, Status>>,
 ) -> Result<(), Reason> {
@@ -86,38 +102,67 @@ async fn receive_messages(
     };
     let incarnation = open
         .incarnation
-        .map(|incarnation| IncarnationId {
-            node: NodeId(incarnation.node),
-            epoch: Epoch(incarnation.epoch),
-        })
+        .map(IncarnationId::from)
         .filter(|incarnation| from.is_none_or(|from| from == incarnation.node))
         .ok_or(Reason::Reset)?;
-    let leader = wait_for_leader_task(context, open.term)
-        .await
-        .ok_or(Reason::NotLeader)?;
-    let send_event = async |event| {
-        leader
-            .events
-            .send(event)
-            .await
-            .map_err(|_| Reason::NotLeader)
-    };
-    send_event(LeaderEvent::Open {
-        stream,
-        incarnation,
-        downstream: downstream.clone(),
-    })
-    .await?;
+    let stream = IncomingStream::open(context, incarnation, open.term, downstream.clone()).await?;
     let result = loop {
         let message = tokio::select! {
             message = upstream.next() => message,
             // The receiver of the pings is gone.
             () = downstream.closed() => break Ok(()),
         };
-        let event = match message {
+        let received = match message {
             Some(Ok(pb::ForwardUpstream {
-                to_leader: Some(ToLeader::Batch(bytes)),
-            })) => match check_batch(&bytes) {
+                to_leader: Some(message),
+            })) => stream.receive(message).await,
+            Some(Ok(_)) => Err(Reason::Reset),
+            Some(Err(_)) | None => break Ok(()),
+        };
+        if received.is_err() {
+            break received;
+        }
+    };
+    stream.close().await;
+    result
+}
+
+/// A forward stream that the leader task has been told of. Errors are the reason for which the stream must be closed.
+pub(crate) struct IncomingStream {
+    id: u64,
+    incarnation: IncarnationId,
+    leader: LeaderHandle,
+}
+
+impl IncomingStream {
+    async fn open(
+        context: &NodeContext,
+        incarnation: IncarnationId,
+        term: u64,
+        downstream: mpsc::Sender<FromLeader>,
+    ) -> Result<Self, Reason> {
+        static NEXT_STREAM_ID: AtomicU64 = AtomicU64::new(1);
+        let id = NEXT_STREAM_ID.fetch_add(1, Ordering::Relaxed);
+        let leader = wait_for_leader_task(context, term).await;
+        let stream = Self {
+            id,
+            incarnation,
+            leader: leader.ok_or(Reason::NotLeader)?,
+        };
+        let open = LeaderEvent::Open {
+            stream: id,
+            incarnation,
+            downstream,
+        };
+        stream.send_event(open).await?;
+        Ok(stream)
+    }
+
+    /// Validates a batch or a pong, and passes it to the leader task.
+    pub(crate) async fn receive(&self, message: ToLeader) -> Result<(), Reason> {
+        let (stream, incarnation) = (self.id, self.incarnation);
+        let event = match message {
+            ToLeader::Batch(bytes) => match check_batch(&bytes) {
                 Ok(header) if header.incarnation == incarnation => LeaderEvent::Batch {
                     stream,
                     incarnation,
@@ -125,11 +170,9 @@ async fn receive_messages(
                     commands: header.commands,
                     bytes,
                 },
-                _ => break Err(Reason::Reset),
+                _ => return Err(Reason::Reset),
             },
-            Some(Ok(pb::ForwardUpstream {
-                to_leader: Some(ToLeader::Pong(pong)),
-            })) => LeaderEvent::Pong {
+            ToLeader::Pong(pong) => LeaderEvent::Pong {
                 stream,
                 number: pong.number,
                 applied: pong.applied,
@@ -138,11 +181,20 @@ async fn receive_messages(
                     queues: pong.queue_incidents,
                 },
             },
-            Some(Ok(_)) => break Err(Reason::Reset),
-            Some(Err(_)) | None => break Ok(()),
+            ToLeader::Open(_) => return Err(Reason::Reset),
         };
-        send_event(event).await?;
-    };
-    let _ = send_event(LeaderEvent::Closed { stream }).await;
-    result
+        self.send_event(event).await
+    }
+
+    pub(crate) async fn close(self) {
+        // After an error, the leader task has ended and there is nothing to close.
+        let _ = self
+            .send_event(LeaderEvent::Closed { stream: self.id })
+            .await;
+    }
+
+    async fn send_event(&self, event: LeaderEvent) -> Result<(), Reason> {
+        let sent = self.leader.events.send(event).await;
+        sent.map_err(|_| Reason::NotLeader)
+    }
 }

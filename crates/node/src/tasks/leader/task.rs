@@ -13,10 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use tokio::{
-    sync::{mpsc, oneshot, watch},
-    time::MissedTickBehavior,
-};
+use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{debug, info, warn};
 use trellis_consensus::{Consensus, Payload, Role, time};
 use trellis_queue::{LeaderCommand, Machine, Setting};
@@ -160,8 +157,7 @@ impl LeaderTask {
         self.set_initial_level().await;
         self.suspend_dead(|_| true).await;
         let mut applied = self.consensus.applied();
-        let mut checks = tokio::time::interval(CHECK_INTERVAL);
-        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = time::ticker(CHECK_INTERVAL);
         loop {
             let next_tick = self.tick_if_due().await;
             tokio::select! {
@@ -203,10 +199,12 @@ impl LeaderTask {
         }
     }
 
-    /// Handles all queued events. It yields first, so that batches from tasks that are ready to run join the same
-    /// entry.
+    /// Handles all queued events. With concurrent clients it yields first, so that batches from tasks that are ready to
+    /// run join the same entry.
     async fn drain_events(&mut self, events: &mut mpsc::Receiver<LeaderEvent>) {
-        tokio::task::yield_now().await;
+        if !self.batcher.concurrency.is_sequential() {
+            tokio::task::yield_now().await;
+        }
         while let Ok(event) = events.try_recv() {
             self.on_event(event).await;
         }

@@ -28,6 +28,9 @@ impl Machine {
         if let Some(tube) = self.tubes.get_mut(id) {
             tube.pauses = tube.pauses.saturating_add(1);
         }
+        if self.is_paused_plain_tube(name) {
+            out.paused.push(name.clone());
+        }
         self.dispatch(id, out);
         self.remove_tube_if_unused(id);
         CommandReply::Paused

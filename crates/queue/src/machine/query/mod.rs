@@ -8,6 +8,7 @@ mod dead_letters;
 mod history;
 mod messages;
 mod queues;
+mod references;
 mod routing;
 mod workers;
 
@@ -204,12 +205,6 @@ impl Machine {
     /// Returns whether the session has a blocked reserve or pull.
     pub fn is_waiting(&self, session: SessionId) -> bool {
         self.is_blocked(session)
-    }
-
-    /// Returns whether the log has recorded that sessions of `incarnation` use or watch `tube`.
-    pub fn has_reference(&self, incarnation: IncarnationId, tube: &TubeName) -> bool {
-        self.tube_by_name(tube)
-            .is_some_and(|tube| tube.references.binary_search(&incarnation).is_ok())
     }
 
     /// Returns the state of the node's latest incarnation, or `None` if it has never opened one.

@@ -176,10 +176,12 @@ impl Tube {
     /// Returns whether the tube must be kept: it has jobs or references, is a managed queue, or is `default` (protocol
     /// 4.2).
     pub(crate) fn is_in_use(&self) -> bool {
-        self.name.is_default()
-            || !self.references.is_empty()
-            || self.managed.is_some()
-            || self.has_jobs()
+        !self.references.is_empty() || !self.needs_references()
+    }
+
+    /// Returns whether only a reference can keep the tube.
+    pub(crate) fn needs_references(&self) -> bool {
+        !(self.name.is_default() || self.managed.is_some() || self.has_jobs())
     }
 
     /// Returns whether this is a fair queue in which the messages without a key take one turn together.

@@ -1,0 +1,41 @@
+//! Queries about the references that keep empty tubes in existence (design 7.8).
+
+use trellis_types::{IncarnationId, TubeName};
+
+use super::count;
+use crate::machine::{Machine, state::Tube};
+
+impl Machine {
+    /// Returns whether `incarnation` has a reference to `tube`.
+    pub fn has_reference(&self, incarnation: IncarnationId, tube: &TubeName) -> bool {
+        self.tube_by_name(tube)
+            .is_some_and(|tube| tube.references.binary_search(&incarnation).is_ok())
+    }
+
+    /// Returns the references to a tube that nothing else keeps. Returns `None` if the tube does not exist, has jobs,
+    /// is a managed queue, or is `default`.
+    pub fn references_keeping(&self, tube: &TubeName) -> Option<&[IncarnationId]> {
+        let tube = self.tube_by_name(tube)?;
+        tube.needs_references().then_some(&tube.references)
+    }
+
+    /// Returns the incarnations that have a reference to a tube that only references keep.
+    pub fn incarnations_keeping_tubes(&self) -> Vec<IncarnationId> {
+        let keeping = self.incarnations.iter().filter(|(_, state)| {
+            let mut tubes = state.references.iter();
+            tubes.any(|id| self.tubes.get(*id).is_some_and(Tube::needs_references))
+        });
+        keeping.map(|(incarnation, _)| *incarnation).collect()
+    }
+
+    /// Returns whether `tube` is paused, and is not a managed queue.
+    pub fn is_paused_plain_tube(&self, tube: &TubeName) -> bool {
+        self.tube_by_name(tube)
+            .is_some_and(|tube| tube.is_paused() && tube.managed.is_none())
+    }
+
+    /// Returns whether the number of tubes has reached half of its limit.
+    pub fn is_short_of_tubes(&self) -> bool {
+        count(self.tubes.len()) >= self.meta.tubes_max / 2
+    }
+}
