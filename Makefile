@@ -75,7 +75,8 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   fuzz             Fuzz the protocol decoders (needs cargo-fuzz and a nightly compiler)
 
 Benchmarks (BENCH="..." passes further arguments)
-  bench            Compare Trellis with beanstalkd
+  bench            Compare Trellis with beanstalkd and between runtime sizes; 10 minutes (BENCH="--tables frameworks" prints
+                   one table; BENCH="--baseline binary" also compares with another build)
   bench-managed    Measure webhooks, the HTTP API and CPU time against baselines; 8 minutes (ONLY=webhooks,sends ROUNDS=5)
   bench-peers      Compare Trellis with other durable queues; 15 minutes, or hours with FULL=1 (PEERS="redis etcd"
                    LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3)

@@ -6,6 +6,7 @@
 //! The exit code is 1 if an operation failed or a measurement is missing, and 2 for an error that aborts the command.
 //! See `docs/performance.md`.
 
+mod client;
 mod comparison;
 mod disk;
 mod drive;
@@ -20,6 +21,7 @@ mod scale;
 mod servers;
 mod side_by_side;
 mod table;
+mod thread_usage;
 
 use std::process::ExitCode;
 
@@ -40,6 +42,7 @@ enum Command {
     /// Measure two running servers in alternating rounds, and print the ratio of their median rates.
     Pair(pair::PairArgs),
     /// Start a Trellis cluster and beanstalkd (without a binlog, with one, and syncing every write), and compare them.
+    /// Also compare Trellis with another build, and with itself on more runtime threads.
     SideBySide(side_by_side::SideBySideArgs),
     /// Start a Trellis cluster and each installed competing system, and compare them in alternating rounds.
     Peers(peers::PeersArgs),

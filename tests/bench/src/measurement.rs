@@ -37,6 +37,8 @@ pub(crate) struct RunResult {
     pub(crate) server_cpu_cores: Option<f64>,
     /// The CPU usage of the busiest watched process, in cores.
     pub(crate) busiest_cpu_cores: Option<f64>,
+    /// How often the threads of the watched processes went to sleep in the measured period.
+    pub(crate) server_thread_sleeps: Option<u64>,
     /// The total resident memory of the watched processes at the end of the measured period.
     pub(crate) server_rss_bytes: Option<u64>,
     /// The machine's one-minute load average at the start of the run.
@@ -98,6 +100,24 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
         .get(values.len().saturating_sub(1) / 2)
         .copied()
         .unwrap_or(f64::NAN)
+}
+
+/// The median and the range of several measurements.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Spread {
+    pub(crate) median: f64,
+    pub(crate) lowest: f64,
+    pub(crate) highest: f64,
+}
+
+impl Spread {
+    pub(crate) fn new(values: Vec<f64>) -> Self {
+        Self {
+            lowest: values.iter().copied().fold(f64::NAN, f64::min),
+            highest: values.iter().copied().fold(f64::NAN, f64::max),
+            median: median(values),
+        }
+    }
 }
 
 /// Returns the machine's one-minute load average, or 0 if it cannot be read.

@@ -30,6 +30,7 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::measurement::{Latency, RunResult, cpu_seconds, load_average, rss_bytes};
 use crate::plan::{Mix, Plan};
+use crate::thread_usage::ThreadUsage;
 pub(crate) use codec::{Protocol, SQS_BATCH_MAX, send_body};
 use etcd::EtcdThread;
 use tally::Tally;
@@ -85,8 +86,10 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
     let start = Instant::now();
     sleep_until(start + plan.warm_up());
     let cpu_before = server_cpu_seconds(&plan.watched_pids);
+    let threads_before = ThreadUsage::read(&plan.watched_pids);
     sleep_until(start + plan.warm_up() + plan.measured_duration());
     let cpu_after = server_cpu_seconds(&plan.watched_pids);
+    let threads_after = ThreadUsage::read(&plan.watched_pids);
     let rss: Option<u64> = plan.watched_pids.iter().map(|pid| rss_bytes(*pid)).sum();
 
     let mut total = Tally::new();
@@ -132,6 +135,9 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
         own_cpu_by_thread,
         server_cpu_cores: cores.as_ref().map(|cores| cores.iter().sum()),
         busiest_cpu_cores: cores.and_then(|cores| cores.into_iter().reduce(f64::max)),
+        server_thread_sleeps: threads_before
+            .zip(threads_after)
+            .map(|(before, after)| after.since(&before).sleeps),
         server_rss_bytes: rss.filter(|_| !plan.watched_pids.is_empty()),
         load_average,
     })

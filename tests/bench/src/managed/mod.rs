@@ -16,7 +16,7 @@ use clap::Args;
 use self::options::WorkloadArgs;
 use self::workload::{Sample, System, Workload};
 use crate::drive::{Protocol, SQS_BATCH_MAX};
-use crate::measurement::median;
+use crate::measurement::{Spread, median};
 use crate::plan::Mix;
 use crate::servers::{Server, WorkDir};
 use crate::{machine, table};
@@ -277,17 +277,18 @@ fn table_row(row: &Row, pairs: &[Pair]) -> Vec<String> {
         let decimals = usize::from(value < 100.0);
         format!("{value:.decimals$}{}", workload.unit())
     };
-    let ratio: fn(&Pair) -> f64 = |(subject, baseline)| subject.value / baseline.value;
-    let lowest = pairs.iter().map(ratio).fold(f64::INFINITY, f64::min);
-    let highest = pairs.iter().map(ratio).fold(0.0, f64::max);
+    let ratios = pairs
+        .iter()
+        .map(|(subject, baseline)| subject.value / baseline.value);
+    let ratio = Spread::new(ratios.collect());
     let peak_mib = median_by(|(subject, _)| subject.peak_bytes as f64) / f64::from(1 << 20);
     vec![
         row.subject.0.to_owned(),
         format_value(median_by(|(subject, _)| subject.value), row.subject.1),
         row.baseline.0.to_owned(),
         format_value(median_by(|(_, baseline)| baseline.value), row.baseline.1),
-        format!("{:.2}", median_by(ratio)),
-        format!("{lowest:.2} to {highest:.2}"),
+        format!("{:.2}", ratio.median),
+        format!("{:.2} to {:.2}", ratio.lowest, ratio.highest),
         format!("{peak_mib:.0} MiB"),
     ]
 }

@@ -12,10 +12,8 @@ use super::webhooks::{self, Api, Backlog};
 use crate::drive::{self, Protocol};
 use crate::measurement::{RunResult, peak_rss_bytes, report_failures};
 use crate::plan::{Load, Mix, Plan};
-use crate::servers::{NatsSync, Server, WorkDir, free_ports};
+use crate::servers::{NatsSync, Server, WorkDir, api_address, free_ports};
 
-/// In `trellis local`, a node's HTTP API port is its beanstalkd port plus this offset.
-const API_PORT_OFFSET: u16 = 3;
 const BATCH_MESSAGES: usize = 100;
 const BATCH_CONNECTIONS: usize = 8;
 
@@ -179,11 +177,4 @@ impl Workload {
             }
         })
     }
-}
-
-fn api_address(beanstalk_address: &str) -> anyhow::Result<String> {
-    let (host, port) = beanstalk_address
-        .rsplit_once(':')
-        .context("an address has no port")?;
-    Ok(format!("{host}:{}", port.parse::<u16>()? + API_PORT_OFFSET))
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use trellis_types::TubeName;
 
-use super::client::{Client, delete_many, put_many};
+use super::bulk::{delete_many, put_many};
 use super::cluster::{growth, largest};
 use super::context::ExperimentContext;
 use super::progress::Progress;
 use super::verdict::{Verdict, format_bytes};
+use crate::client::Client;
 
 /// The time allowed for background writes and compactions to finish before memory is measured.
 const SETTLE_TIME: Duration = Duration::from_secs(8);

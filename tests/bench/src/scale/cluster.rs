@@ -10,11 +10,8 @@ use anyhow::{Context, ensure};
 
 use crate::measurement::{RunResult, cpu_seconds, rss_bytes};
 use crate::plan::{Load, Mix, Plan};
-use crate::servers::{Launcher, Server};
+use crate::servers::{ADMIN_PORT_OFFSET, Launcher, Server};
 use crate::{drive, servers};
-
-/// In `trellis local`, a node's admin port is its beanstalkd port plus this offset.
-const ADMIN_PORT_OFFSET: u16 = 2;
 
 /// A `trellis local` cluster that can be stopped and restarted with the same data and ports.
 pub(super) struct Cluster {

@@ -8,10 +8,11 @@ use anyhow::{Context, bail};
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::client::{Client, for_each_target};
+use super::bulk::for_each_target;
 use super::cluster::{closed_loop, growth, largest, wait_until};
 use super::context::ExperimentContext;
 use super::verdict::{Verdict, format_bytes};
+use crate::client::Client;
 use crate::measurement::median_by;
 use crate::plan::{Load, Mix};
 

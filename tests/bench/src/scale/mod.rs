@@ -4,7 +4,7 @@
 //! Each experiment starts its own clusters and returns [`Verdict`]s: measured values, most of them with a target.
 
 mod backlog;
-mod client;
+mod bulk;
 mod cluster;
 mod connections;
 mod context;

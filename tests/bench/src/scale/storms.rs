@@ -11,10 +11,11 @@ use bytes::Bytes;
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::client::{Client, put_many};
+use super::bulk::put_many;
 use super::cluster::{Cluster, background_load, p99_us, wait_until};
 use super::context::ExperimentContext;
 use super::verdict::Verdict;
+use crate::client::Client;
 use crate::measurement::RunResult;
 use crate::table;
 

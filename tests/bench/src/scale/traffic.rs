@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use trellis_types::TubeName;
 
-use super::client::put_many;
+use super::bulk::put_many;
 use super::cluster::{closed_loop, growth, largest};
 use super::context::ExperimentContext;
 use super::progress::Progress;

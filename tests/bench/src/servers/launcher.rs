@@ -15,6 +15,8 @@ pub(crate) struct Launcher {
     /// If set, the server runs under `strace`, which writes its sync calls with timestamps to this file. This slows the
     /// server down.
     pub(crate) trace: Option<PathBuf>,
+    /// Additional environment variables. The server's child processes inherit them.
+    pub(crate) environment: Vec<(&'static str, String)>,
     /// The path of the [`WorkDir`](super::WorkDir) that contains `dir`.
     pub(super) work_dir: PathBuf,
 }
@@ -31,6 +33,7 @@ impl Launcher {
     pub(super) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
+        command.envs(self.environment.iter().cloned());
         if let Some(trace) = &self.trace {
             // With `-D`, the server remains the benchmark's direct child. With `--seccomp-bpf`, strace stops it only at
             // the traced calls.

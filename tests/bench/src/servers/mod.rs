@@ -28,6 +28,7 @@ use crate::drive::{self, Protocol};
 
 pub(crate) use launcher::Launcher;
 pub(crate) use nats::SyncPolicy as NatsSync;
+pub(crate) use trellis::{ADMIN_PORT_OFFSET, api_address};
 pub(crate) use work_dir::WorkDir;
 
 /// The candidates for a server's first port. They are below the range in which tests reserve ports.
@@ -114,7 +115,7 @@ impl Server {
 
     /// Waits until `check` succeeds for each of the first `count` targets. Fails if a child process exits first, or
     /// after [`START_TIMEOUT`].
-    fn wait_until(
+    pub(crate) fn wait_until(
         &mut self,
         count: usize,
         check: impl Fn(SocketAddr) -> anyhow::Result<()>,

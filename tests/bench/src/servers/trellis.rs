@@ -2,8 +2,23 @@
 
 use std::path::Path;
 
+use anyhow::Context;
+
 use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
+
+/// In `trellis local`, a node's admin port is its beanstalkd port plus this offset.
+pub(crate) const ADMIN_PORT_OFFSET: u16 = 2;
+/// In `trellis local`, a node's HTTP API port is its beanstalkd port plus this offset.
+const API_PORT_OFFSET: u16 = 3;
+
+/// Returns the address of a node's HTTP API.
+pub(crate) fn api_address(beanstalk_address: &str) -> anyhow::Result<String> {
+    let (host, port) = beanstalk_address
+        .rsplit_once(':')
+        .context("an address has no port")?;
+    Ok(format!("{host}:{}", port.parse::<u16>()? + API_PORT_OFFSET))
+}
 
 impl Server {
     /// Starts a cluster of `nodes` nodes on free ports, with default settings.

@@ -99,6 +99,7 @@ impl WorkDir {
             dir,
             log: self.logs_dir.join(format!("{name}.out")),
             trace: None,
+            environment: Vec::new(),
             work_dir: self.path.clone(),
         })
     }

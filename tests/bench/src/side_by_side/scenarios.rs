@@ -1,28 +1,11 @@
-//! `trellis-bench side-by-side`: starts beanstalkd in three configurations and a Trellis cluster on this machine, and
-//! compares them under the same loads.
+//! Compares beanstalkd in three configurations with a Trellis cluster under the same loads, in one table per load.
 
-use std::path::PathBuf;
-
-use clap::Args;
-
-use crate::comparison::ComparisonArgs;
+use super::Report;
+use super::options::SideBySideArgs;
 use crate::measurement::{RunResult, median_by, report_failures};
 use crate::plan::{Load, Mix, Plan};
 use crate::servers::{Server, WorkDir};
 use crate::{disk, drive, table};
-
-/// The arguments of `trellis-bench side-by-side`.
-#[derive(Debug, Args)]
-pub(crate) struct SideBySideArgs {
-    #[command(flatten)]
-    comparison: ComparisonArgs,
-    /// The `beanstalkd` binary.
-    #[arg(long, default_value = "beanstalkd")]
-    beanstalkd: PathBuf,
-    /// Run only the scenarios whose name contains this text.
-    #[arg(long)]
-    only: Option<String>,
-}
 
 /// A load, and the name under which it is reported.
 struct Scenario {
@@ -99,9 +82,12 @@ const SYNCED: usize = 2;
 
 /// Measures every server in each selected scenario, and prints one table per scenario. Returns false if an operation
 /// failed.
-pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
+pub(super) fn run(
+    args: &SideBySideArgs,
+    work_dir: &WorkDir,
+    report: &mut Report,
+) -> anyhow::Result<bool> {
     let comparison = &args.comparison;
-    let work_dir = WorkDir::new(&comparison.data_dir)?;
     println!(
         "data in {}, where writing and syncing 4 KiB takes {} (median); {} cores; {}-byte bodies; \
          {} rounds of {} s, each server in turn",
@@ -119,13 +105,8 @@ pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
     );
 
     let mut all_succeeded = true;
-    let mut report = serde_json::Map::new();
-    for scenario in SCENARIOS.iter().filter(|item| {
-        args.only
-            .as_ref()
-            .is_none_or(|filter| item.name.contains(filter))
-    }) {
-        let rounds = measure(args, scenario, &work_dir, &mut all_succeeded)?;
+    for scenario in SCENARIOS.iter().filter(|item| args.selects(item.name)) {
+        let rounds = measure(args, scenario, work_dir, &mut all_succeeded)?;
         print_scenario(scenario, &rounds);
         let by_server = SERVER_NAMES
             .iter()
@@ -136,7 +117,6 @@ pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
             .collect();
         report.insert(scenario.name.to_owned(), by_server?.into());
     }
-    comparison.write_json(&report)?;
     Ok(all_succeeded)
 }
 

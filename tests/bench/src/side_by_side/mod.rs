@@ -1,0 +1,35 @@
+//! `trellis-bench side-by-side`: starts Trellis on this machine and compares it with beanstalkd, with another build,
+//! and with itself on more runtime threads.
+
+mod cost;
+mod deployment;
+mod frameworks;
+mod options;
+mod pairs;
+mod patterns;
+mod scenarios;
+
+pub(crate) use self::options::SideBySideArgs;
+use self::options::Table;
+use crate::servers::WorkDir;
+
+/// The results for `--json`, by the name of a scenario or a table.
+type Report = serde_json::Map<String, serde_json::Value>;
+
+/// Measures and prints the selected tables. Returns false if an operation failed.
+pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
+    let work_dir = WorkDir::new(&args.comparison.data_dir)?;
+    let mut report = Report::new();
+    let mut all_succeeded = true;
+    for table in args.selected_tables() {
+        match table {
+            Table::Scenarios => all_succeeded &= scenarios::run(args, &work_dir, &mut report)?,
+            Table::Frameworks => frameworks::run(args, &work_dir, &mut report)?,
+            Table::Baseline => cost::compare_builds(args, &work_dir, &mut report)?,
+            Table::Runtime => cost::compare_runtimes(args, &work_dir, &mut report)?,
+        }
+        // An error in a later table must not lose these results.
+        args.comparison.write_json(&report)?;
+    }
+    Ok(all_succeeded)
+}

@@ -1,0 +1,74 @@
+//! The options of `trellis-bench side-by-side`.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+
+use crate::comparison::ComparisonArgs;
+
+/// A part of the output that can be measured alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Table {
+    /// Throughput and latency beside three configurations of beanstalkd.
+    Scenarios,
+    /// The commands that frameworks send, beside `beanstalkd -b -f0`.
+    Frameworks,
+    /// CPU time and throughput beside the binary that --baseline names.
+    Baseline,
+    /// CPU time with the runtime of an eight-core server, beside one worker thread.
+    Runtime,
+}
+
+/// The arguments of `trellis-bench side-by-side`.
+#[derive(Debug, Args)]
+pub(crate) struct SideBySideArgs {
+    #[command(flatten)]
+    pub(super) comparison: ComparisonArgs,
+    /// The `beanstalkd` binary.
+    #[arg(long, default_value = "beanstalkd")]
+    pub(super) beanstalkd: PathBuf,
+    /// Run only the scenarios whose name contains this text. With --tables, it also selects the rows of those tables.
+    #[arg(long)]
+    only: Option<String>,
+    /// Measure only these tables, such as `baseline,runtime`. --rounds, --seconds and --warm-up apply only to
+    /// `scenarios`; the others use --pairs and --pair-seconds.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    tables: Vec<Table>,
+    /// Another `trellis` binary to compare with.
+    #[arg(long, required_if_eq("tables", "baseline"))]
+    pub(super) baseline: Option<PathBuf>,
+    /// Number of alternating pairs of runs for each ratio.
+    #[arg(long, default_value = "5")]
+    pub(super) pairs: NonZeroUsize,
+    /// Measured seconds in each run of a pair [default: 1 for `frameworks`, otherwise 1.5].
+    #[arg(long, value_parser = parse_seconds)]
+    pub(super) pair_seconds: Option<f64>,
+}
+
+impl SideBySideArgs {
+    pub(super) fn selected_tables(&self) -> Vec<Table> {
+        if !self.tables.is_empty() {
+            return self.tables.clone();
+        }
+        if self.only.is_some() {
+            return vec![Table::Scenarios];
+        }
+        let tables = Table::value_variants().iter().copied();
+        tables
+            .filter(|table| *table != Table::Baseline || self.baseline.is_some())
+            .collect()
+    }
+
+    /// Returns whether `--only` selects the scenario or row called `name`.
+    pub(super) fn selects(&self, name: &str) -> bool {
+        self.only.as_ref().is_none_or(|text| name.contains(text))
+    }
+}
+
+fn parse_seconds(text: &str) -> Result<f64, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|seconds: &f64| seconds.is_finite() && *seconds > 0.0)
+        .ok_or("it must be a number above 0")
+}

@@ -1,0 +1,47 @@
+//! Measures two servers in alternating runs. A ratio is taken within each pair of runs, because the speed of a shared
+//! machine drifts between pairs.
+
+use std::num::NonZeroUsize;
+
+use serde::Serialize;
+
+use crate::measurement::{Spread, median};
+
+/// The samples of a subject and of its baseline. Those with the same index form a pair.
+#[derive(Debug, Serialize)]
+pub(super) struct Pairs<T> {
+    subject: Vec<T>,
+    baseline: Vec<T>,
+}
+
+impl<T> Pairs<T> {
+    pub(super) fn measure(
+        count: NonZeroUsize,
+        mut run_subject: impl FnMut() -> anyhow::Result<T>,
+        mut run_baseline: impl FnMut() -> anyhow::Result<T>,
+    ) -> anyhow::Result<Self> {
+        let (mut subject, mut baseline) = (Vec::new(), Vec::new());
+        for _ in 0..count.get() {
+            baseline.push(run_baseline()?);
+            subject.push(run_subject()?);
+        }
+        Ok(Self { subject, baseline })
+    }
+
+    /// Returns the medians of `metric` for the subject and for the baseline.
+    pub(super) fn medians(&self, metric: impl Fn(&T) -> f64) -> [f64; 2] {
+        [&self.subject, &self.baseline].map(|samples| median(samples.iter().map(&metric).collect()))
+    }
+
+    /// Formats the median and the range of the subject's `metric` divided by the baseline's.
+    pub(super) fn format_ratio(&self, metric: impl Fn(&T) -> f64) -> String {
+        let pairs = self.subject.iter().zip(&self.baseline);
+        let ratios = pairs.map(|(subject, baseline)| metric(subject) / metric(baseline));
+        let Spread {
+            median,
+            lowest,
+            highest,
+        } = Spread::new(ratios.collect());
+        format!("{median:.2} ({lowest:.2} to {highest:.2})")
+    }
+}
