@@ -18,7 +18,7 @@ pub struct Outcome {
     pub changes: Vec<Change>,
     /// Messages that a queue's policy discarded, for the node's log.
     pub discarded: Vec<(TubeName, JobId, DiscardReason)>,
-    /// The plain tubes that `pause-tube` has paused. A node keeps no idle reference to them (design 7.8).
+    /// The tubes that have become paused plain tubes. A node keeps no idle reference to them (design 7.8).
     pub paused: Vec<TubeName>,
     /// The wait and run times of messages, for metrics.
     pub timings: Vec<Timing>,

@@ -180,9 +180,26 @@ impl LocalQueues {
                 (replica.machine.queue(&tube, replica.now), replica.now)
             })
             .await?;
-        let unused = self.node()?.data_plane().unused_tubes(Some(name)).await;
-        let is_unused = self.read_local(|replica| unused.hides(replica.machine, name))?;
+        let is_unused = self.is_unused(name).await?;
         Ok((view.filter(|_| !is_unused), now))
+    }
+
+    /// Reads a queue or plain tube with a linearizable read. Fails if `read` finds nothing or the tube is unused.
+    pub(crate) async fn read_queue<R: Send + 'static>(
+        &self,
+        name: &TubeName,
+        read: impl FnOnce(&StateView<'_>) -> Option<R> + Send + 'static,
+    ) -> Result<R, Problem> {
+        match self.read_linearizable(read).await? {
+            Some(result) if !self.is_unused(name).await? => Ok(result),
+            _ => Err(Problem::no_queue(name.as_str())),
+        }
+    }
+
+    /// Returns whether only idle references keep the tube, so that it must be treated as absent (design 7.8).
+    async fn is_unused(&self, name: &TubeName) -> Result<bool, Problem> {
+        let unused = self.node()?.data_plane().unused_tubes(Some(name)).await;
+        self.read_local(|replica| unused.hides(replica.machine, name))
     }
 
     /// Waits until this node has applied every write acknowledged so far.

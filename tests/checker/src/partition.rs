@@ -365,6 +365,8 @@ fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
             succeeded: response.is_none_or(|reply| *reply == Reply::KickedJob),
         },
         (call, Some(reply)) if call.is_read() && !run.header.local_reads => match (call, reply) {
+            // A node answers `stats-job` for a session's own reservation without a read index (design 8.4). The reply
+            // may miss only an operator's purge or deletion. No tube in this model gets one, so it must be linearizable.
             (Call::StatsJob { .. }, Reply::JobStats(stats)) => ModelOp::StatsJob {
                 job,
                 stats: Some(stats.clone()),

@@ -19,15 +19,18 @@ impl SessionTable {
     /// Decides from the state machine whether cleanup may be deferred.
     pub(super) fn sync_cleanup_policy(&mut self, machine: &Machine) {
         self.outbound.is_at_level_4 = machine.feature_level() >= LEVEL_4;
-        let keeps_idle = self.defers_cleanup() && !machine.is_short_of_tubes();
-        if std::mem::replace(&mut self.outbound.tubes.keeps_idle, keeps_idle) && !keeps_idle {
+        let kept_max = match self.defers_cleanup() {
+            true => machine.idle_references_allowed(),
+            false => 0,
+        };
+        if std::mem::replace(&mut self.outbound.tubes.kept_max, kept_max) > kept_max {
             self.submit_all_cleanup();
         }
     }
 
     /// Submits the deferred cleanup, and defers no more, because the node is shutting down.
     pub(super) fn stop_deferring_cleanup(&mut self) {
-        self.outbound.tubes.keeps_idle = false;
+        self.outbound.tubes.kept_max = 0;
         self.submit_all_cleanup();
     }
 

@@ -257,6 +257,17 @@ impl ModelSessionTable {
         self.run_effects();
     }
 
+    /// Returns whether the table keeps an idle tube reference or has deferred a close.
+    pub fn has_deferred_cleanup(&self) -> bool {
+        self.table.outbound.tubes.has_kept() || self.table.outbound.batches.has_deferred()
+    }
+
+    /// Submits the deferred cleanup, as its timeout would.
+    pub fn submit_cleanup(&mut self) {
+        self.table.submit_all_cleanup();
+        self.run_effects();
+    }
+
     /// Returns the next batch to send, with its sequence number.
     pub fn send_next(&mut self) -> Option<(u64, Bytes)> {
         let batch = self
@@ -438,6 +449,7 @@ impl Clone for ModelSessionTable {
         let mut outbound = copy.table.outbound;
         outbound.batches = old.outbound.batches.clone();
         outbound.tubes = old.outbound.tubes.clone();
+        outbound.is_at_level_4 = old.outbound.is_at_level_4;
         outbound.budget.charge(old.outbound.batches.budget_bytes());
         // A struct literal, so that a new field of the table does not compile until it is copied here.
         copy.table = SessionTable {

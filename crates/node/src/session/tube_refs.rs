@@ -6,7 +6,7 @@
 //! idle reference for [`IDLE_TIMEOUT`] before it clears it. Reads hide the tubes that only idle references keep
 //! ([`crate::tasks::unused_tubes`]).
 //!
-//! An idle reference is cleared at once if keeping it could change what a client sees:
+//! A tube that is used again in time keeps its counters. In these cases, an idle reference is cleared at once:
 //! - Below feature level 4, because nodes of earlier releases would list the tube.
 //! - If the tube was paused, because its pause must end with it.
 //! - If the cluster is short of tubes, because a new tube might be refused.
@@ -38,8 +38,8 @@ pub(crate) struct TubeRefs {
     /// The references without a user, until the command that clears them is applied.
     idle: BTreeMap<TubeName, IdleRef>,
     last_idle_period: u64,
-    /// Whether idle references are kept.
-    pub(crate) keeps_idle: bool,
+    /// The number of idle references that may be kept now.
+    pub(crate) kept_max: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -120,7 +120,7 @@ impl TubeRefs {
         if self.idle.len() >= IDLE_REFS_MAX {
             return true;
         }
-        let is_kept = self.keeps_idle && !refs.was_paused;
+        let is_kept = (self.idle.len() as u64) < self.kept_max && !refs.was_paused;
         self.last_idle_period += 1;
         let idle = IdleRef {
             period: self.last_idle_period,

@@ -160,10 +160,15 @@ fn execute_reads(
     if !lists.is_empty() {
         tokio::spawn(list_tubes(context.clone(), running.clone(), lists));
     }
+    let stats = |pending: &mut PendingRead| matches!(pending.query, ReadQuery::Stats);
+    let stats: Vec<_> = reads.extract_if(.., stats).collect();
+    if !stats.is_empty() {
+        tokio::spawn(server_stats(context.clone(), running.clone(), stats));
+    }
     let (remote_reads, other_reads): (Vec<_>, Vec<_>) = reads.into_iter().partition(|pending| {
         matches!(
             pending.query,
-            ReadQuery::Stats | ReadQuery::StatsTube(_) | ReadQuery::BeforePause(_)
+            ReadQuery::StatsTube(_) | ReadQuery::BeforePause(_)
         )
     });
     let replies: Vec<_> = running.consensus.with_machine(|machine| {
@@ -182,11 +187,10 @@ fn execute_reads(
                 ReadQuery::BeforePause(tube) if is_unused(&context, &running, tube).await => {
                     SessionReply::NotFound
                 }
-                ReadQuery::BeforePause(_) => {
+                _ => {
                     let now = time::now();
                     return context.with_sessions(|table| table.submit_after_read(&pending, now));
                 }
-                _ => server_stats(&context, &running).await,
             };
             complete_reads(&context, [(pending, reply)]);
         });
@@ -251,6 +255,7 @@ async fn list_tubes(context: Arc<NodeContext>, running: RunningParts, reads: Vec
             visible.cloned().collect()
         });
         complete_reads(&context, [(pending, SessionReply::Tubes(tubes))]);
+        tokio::task::yield_now().await;
     }
 }
 
@@ -261,17 +266,21 @@ async fn is_unused(context: &NodeContext, running: &RunningParts, tube: &TubeNam
 }
 
 /// Executes `stats`, which combines the state machine with the counters of all members.
-async fn server_stats(context: &Arc<NodeContext>, running: &RunningParts) -> SessionReply {
+async fn server_stats(context: Arc<NodeContext>, running: RunningParts, reads: Vec<PendingRead>) {
     let (counters, unused) = tokio::join!(
-        stats::collect_counters(context, running, None),
-        find_unused_tubes(context, running, None),
+        stats::collect_counters(&context, &running, None),
+        find_unused_tubes(&context, &running, None),
     );
     let view = running.consensus.with_machine(|machine| {
         let mut view = machine.server();
         view.tubes -= unused.count(machine);
         view
     });
-    SessionReply::ServerStats(Box::new(counters.into_server_stats(context, running, view)))
+    let stats = Box::new(counters.into_server_stats(&context, &running, view));
+    let replies = reads
+        .into_iter()
+        .map(|read| (read, SessionReply::ServerStats(stats.clone())));
+    complete_reads(&context, replies);
 }
 
 /// Executes `stats-tube`, which combines the state machine with the counters of all members.

@@ -4,8 +4,9 @@
 //! is asked. If it does not respond, its references count as used.
 //!
 //! The nodes do not respond at the same instant, and a tube could pass from one node's client to another's in between.
-//! They are therefore asked twice, and a reference counts only if it stayed idle. The second request also clears the
-//! references to unused tubes with nonzero counters, so that a tube that a client has seen disappear starts from zero.
+//! They are therefore asked twice, with a linearizable read of the references in between, and a reference counts only
+//! if it stayed idle. The second request also starts to clear the references to unused tubes with nonzero counters, so
+//! that such a tube starts from zero when it is used again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,18 +56,32 @@ pub(crate) async fn find_unused_tubes(
         clear: Vec::new(),
     };
     let first = collect(context, running, &owners, &request).await;
+    let is_any_unused = consensus.with_machine(|machine| !kept_only_by(&first, machine).is_empty());
+    if !is_any_unused || !catch_up(context, running).await {
+        return UnusedTubes::default();
+    }
     let candidates = consensus.with_machine(|machine| {
         let candidates = kept_only_by(&first, machine);
         let with_counters = candidates.iter().filter(|tube| has_counters(machine, tube));
         request.clear = with_counters.map(encode_tube).collect();
         candidates
     });
-    if candidates.is_empty() {
-        return UnusedTubes::default();
-    }
-    let mut second = collect(context, running, &owners, &request).await;
-    second.retain(|reference, period| first.get(reference) == Some(period));
+    // A node that has not responded would make the search wait a second time.
+    let responders: BTreeSet<_> = first.keys().map(|(_, owner)| *owner).collect();
+    let mut second = collect(context, running, &Vec::from_iter(responders), &request).await;
+    second.retain(|reference, period| {
+        first.get(reference) == Some(period) && candidates.contains(&reference.0)
+    });
     UnusedTubes(consensus.with_machine(|machine| kept_only_by(&second, machine)))
+}
+
+/// Waits until this node has applied everything that was committed before the call. Returns false if that times out.
+async fn catch_up(context: &NodeContext, running: &RunningParts) -> bool {
+    let limit = context.settings.stats_timeout;
+    match timeout(limit, read_index(context, running)).await {
+        Ok(Ok((index, _))) => running.consensus.wait_applied(index, limit).await.is_ok(),
+        _ => false,
+    }
 }
 
 /// Returns the incarnations whose references keep `tube`, or any tube. Suspended ones are omitted, because they are
@@ -110,11 +125,10 @@ async fn collect(
             }
         }
     }
-    // A reference that its node has just cleared would otherwise look used. The read index makes the leader announce
-    // its commits at once. After a failure, such a tube is merely listed a moment longer.
+    // A reference that its node has just cleared would otherwise look used. After a failure, such a tube is merely
+    // listed a moment longer.
     if applied > running.consensus.with_machine_and_index(|_, index| index) {
-        let _ = timeout(limit, read_index(context, running)).await;
-        let _ = running.consensus.wait_applied(applied, limit).await;
+        catch_up(context, running).await;
     }
     periods
 }

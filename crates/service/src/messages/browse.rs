@@ -51,7 +51,7 @@ async fn list_page(
         .transpose()?
         .unwrap_or_default();
     let name = queue.clone();
-    let result = local.read_linearizable(move |replica| {
+    let result = local.read_queue(&name, move |replica| {
         let matches = |view: &MessageView| query.filter.matches(view, replica.now);
         let bounds = (query.limit.unwrap_or(PAGE_SIZE_MAX), EXAMINED_MAX);
         let found = search(replica, &queue, state, position, bounds, matches)?;
@@ -61,7 +61,6 @@ async fn list_page(
         })
     });
     let result = result.await?;
-    let result = result.ok_or_else(|| Problem::no_queue(name.as_str()))?;
     Ok(Messages {
         next: result.next.map(|next| next.to_string()),
         examined: result.examined,
@@ -135,7 +134,7 @@ pub(crate) async fn show(
     } = request;
     let job = parse_id("id", &id)?;
     let name = queue.clone();
-    let result = cx.local.read_linearizable(move |replica| {
+    let result = cx.local.read_queue(&queue, move |replica| {
         let queue = replica.machine.queue(&name, replica.now)?;
         let message = replica
             .machine
@@ -145,9 +144,7 @@ pub(crate) async fn show(
         let max_retries = queue.managed.and_then(|managed| managed.policy.max_retries);
         Some((message.zip(body), max_retries, replica.now))
     });
-    let Some((found, max_retries, now)) = result.await? else {
-        return Err(Problem::no_queue(queue.as_str()));
-    };
+    let (found, max_retries, now) = result.await?;
     let missing = || {
         let detail = format!("message {id:?} does not exist in {queue}");
         Problem::new(Code::MessageNotFound, detail)

@@ -124,8 +124,7 @@ async fn act_on_ids(
         let exists = replica.machine.queue(&name, replica.now).is_some();
         exists.then(|| replica.machine.cutoff())
     };
-    let cutoff = local.read_linearizable(read).await?;
-    let cutoff = cutoff.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
+    let cutoff = local.read_queue(queue, read).await?;
     execute(local, queue, jobs, None, cutoff, &action).await
 }
 

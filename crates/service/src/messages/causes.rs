@@ -34,7 +34,7 @@ pub(crate) async fn list(
     let deadline = Instant::now() + COUNT_TIMEOUT;
     while let Some(position) = next.filter(|_| Instant::now() < deadline) {
         let name = queue.clone();
-        let read = cx.local.read_linearizable(move |replica| {
+        let read = cx.local.read_queue(&queue, move |replica| {
             search(
                 replica,
                 &name,
@@ -44,9 +44,7 @@ pub(crate) async fn list(
                 |_| true,
             )
         });
-        let found = read
-            .await?
-            .ok_or_else(|| Problem::no_queue(queue.as_str()))?;
+        let found = read.await?;
         found
             .messages
             .into_iter()

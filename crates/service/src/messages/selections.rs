@@ -179,8 +179,7 @@ impl Selection {
             let exists = replica.machine.queue(&name, replica.now).is_some();
             exists.then(|| (replica.machine.cutoff(), replica.now))
         };
-        let created = local.read_linearizable(read).await?;
-        let (cutoff, now) = created.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
+        let (cutoff, now) = local.read_queue(queue, read).await?;
         Ok(Self {
             queue: queue.clone(),
             state,

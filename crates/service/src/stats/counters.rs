@@ -66,14 +66,12 @@ pub(crate) async fn stats(
 ) -> Result<Stats, Problem> {
     let Request { path: name, .. } = request;
     let queue = name.clone();
-    let result = cx.local.read_linearizable(move |replica| {
+    let result = cx.local.read_queue(&name, move |replica| {
         let view = replica.machine.queue(&queue, replica.now)?;
         let recent = queue_steps(replica, &queue, Resolution::Minute, RATE_WINDOW_MINUTES);
         Some((view, replica.machine.tube_id(&queue)?, recent, replica.now))
     });
-    let (view, tube, recent, now) = result
-        .await?
-        .ok_or_else(|| Problem::no_queue(name.as_str()))?;
+    let (view, tube, recent, now) = result.await?;
     let sum = |counter: fn(&Totals) -> u64| {
         let sum: u64 = recent
             .iter()

@@ -84,6 +84,8 @@ pub enum Action {
     Tick(usize),
     /// The node's clock advances past the commit timeout, which fails its overdue requests.
     CommitTimeout(usize),
+    /// The node clears its idle tube references and submits its deferred closes.
+    SubmitCleanup(usize),
     /// The node obtains a read index for its waiting polls (reserves with a timeout of zero).
     RequestReadIndex(usize),
     /// The node rechecks the polls whose read index it has applied, and submits them or replies `TIMED_OUT`.
@@ -137,6 +139,9 @@ impl World {
         };
         if node_state.applied < self.log_len() {
             actions.push(Action::Apply(node));
+        }
+        if table.has_deferred_cleanup() {
+            actions.push(Action::SubmitCleanup(node));
         }
         match self.current_stream(node) {
             Some(stream) => {

@@ -127,6 +127,11 @@ impl World {
                     table.check_timeouts(node_state.now);
                 }
             }
+            Action::SubmitCleanup(node) => {
+                if let Some(table) = &mut self.nodes[node].table {
+                    table.submit_cleanup();
+                }
+            }
             Action::RequestReadIndex(node) => {
                 let read_index = self.log_len();
                 for poll in &mut self.nodes[node].polls {

@@ -12,6 +12,10 @@ use trellis_types::IncarnationId;
 use super::{BatchQueue, InflightBatch, PendingItem};
 
 impl BatchQueue {
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
     /// Hashes the state that determines future behavior. Batch IDs are hashed relative to the latest one, so that
     /// states that differ only in their absolute IDs are equal.
     pub(crate) fn fingerprint(&self, start: Instant, hash: &mut impl Hasher) {

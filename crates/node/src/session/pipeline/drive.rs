@@ -235,6 +235,10 @@ impl SessionState {
         let SlotAction::Submit(command) = self.action(index) else {
             return;
         };
+        // A pipelined `use` may leave the tube before the pause is applied.
+        if let Command::PauseTube { tube, .. } = &command {
+            outbound.tubes.on_paused(tube);
+        }
         let request = &self.slots[index].request;
         let bytes = request.memory_bytes() + self.tube_name_bytes(request);
         self.is_replicated |= match &command {

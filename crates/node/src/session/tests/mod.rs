@@ -1,5 +1,6 @@
 //! Tests of the session table against the real state machine, with a manual clock and no tasks.
 
+mod cleanup;
 mod delivery_leases;
 mod drain;
 mod kicks;

@@ -15,6 +15,10 @@ impl TubeRefs {
         }
     }
 
+    pub(crate) fn has_kept(&self) -> bool {
+        self.idle.values().any(|idle| idle.is_kept)
+    }
+
     /// Breaks the design on purpose: treats every reference as set, even if its command is not applied yet.
     pub(crate) fn assume_applied(&mut self) {
         for refs in self.tubes.values_mut() {

@@ -34,8 +34,14 @@ impl Machine {
             .is_some_and(|tube| tube.is_paused() && tube.managed.is_none())
     }
 
-    /// Returns whether the number of tubes has reached half of its limit.
-    pub fn is_short_of_tubes(&self) -> bool {
-        count(self.tubes.len()) >= self.meta.tubes_max / 2
+    /// Returns how many idle references one node may keep without causing a new tube to be refused.
+    ///
+    /// There are none once half of the allowed tubes exist. Before that, each node gets a share that leaves room for
+    /// the tubes of entries that it has not applied yet.
+    pub fn idle_references_allowed(&self) -> u64 {
+        match count(self.tubes.len()) < self.meta.tubes_max / 2 {
+            true => self.meta.tubes_max / 16,
+            false => 0,
+        }
     }
 }

@@ -106,5 +106,8 @@ impl Machine {
             });
         }
         self.remove_tube_if_unused(tube);
+        if self.is_paused_plain_tube(&name) {
+            out.paused.push(name);
+        }
     }
 }
