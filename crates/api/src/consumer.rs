@@ -44,8 +44,9 @@ pub struct NewConsumer {
     #[schema(value_type = Option<String>, required = false,
              pattern = "^whsec_([A-Za-z0-9+/]{4}){8,20}([A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=|([A-Za-z0-9+/]{4})?([A-Za-z0-9+/][AQgw]==)?)$")]
     pub secret: Option<String>,
-    /// For `url`: how many seconds an outage of the receiver costs no retries. 0 counts every failure. If omitted, the
-    /// current value is kept; the default is one day.
+    /// For `url`: how many seconds an outage of the receiver costs no retries. Timeouts, and 5xx responses other than
+    /// 502 to 504, still count until the circuit breaker opens. 0 counts every failure. If omitted, the current value
+    /// is kept; the default is one day.
     #[serde(
         default,
         deserialize_with = "integer",
@@ -78,7 +79,7 @@ pub struct Consumer {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub stopped: Option<String>,
-    /// Seconds for which this node's circuit breaker stays open.
+    /// Seconds until this node's open circuit breaker allows the next trial delivery.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub rests_s: Option<u64>,

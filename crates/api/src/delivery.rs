@@ -66,7 +66,7 @@ pub struct Settle {
     #[serde(default, deserialize_with = "or_default")]
     #[schema(max_items = 100, required = false, inline)]
     pub ack: Vec<Lease>,
-    /// Report failures: the messages are retried, or become dead letters.
+    /// Report failures: the messages are retried or, without retries left, dead-lettered, buried or dropped.
     #[serde(default, deserialize_with = "objects")]
     #[schema(max_items = 100, required = false)]
     pub fail: Vec<Fail>,
@@ -78,7 +78,7 @@ pub struct Settle {
     #[serde(default, deserialize_with = "objects")]
     #[schema(max_items = 100, required = false)]
     pub extend: Vec<Extend>,
-    /// Reject: the messages become dead letters without further retries.
+    /// Reject: the messages are dead-lettered, buried or dropped without further retries.
     #[serde(default, deserialize_with = "objects")]
     #[schema(max_items = 100, required = false)]
     pub dead: Vec<Reject>,
@@ -185,7 +185,7 @@ pub struct SettleResult {
 pub enum SettleStatus {
     /// It took effect.
     Done,
-    /// The lease has ended, and the message was or will be delivered again.
+    /// The lease has ended, and the message was or will be delivered again, unless it is dead.
     Stale,
     /// The message does not exist; it may have been acknowledged or deleted.
     Unknown,

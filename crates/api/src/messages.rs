@@ -156,7 +156,7 @@ pub struct BodyFormat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MessageState {
-    /// Available for delivery.
+    /// Due for delivery, although its key, a pause or a limit may hold it back.
     Ready,
     /// Not yet due.
     Delayed,

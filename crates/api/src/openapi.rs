@@ -50,7 +50,7 @@ pub(crate) struct SchedulePath {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct IdempotencyKey {
-    /// A request that is retried with the same key takes effect once, on any node.
+    /// A request that is retried with the same key within 10 minutes takes effect once, on any node.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,

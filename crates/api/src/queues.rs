@@ -39,7 +39,7 @@ pub struct Queue {
     // This is `None` in responses of earlier releases, which do not report it.
     #[schema(value_type = u32, required = true)]
     pub dead_letter_sources: Option<u32>,
-    /// Messages available for delivery.
+    /// Messages that are due, including those held back by their key, a pause or a limit.
     pub ready: u64,
     /// Messages that are not yet due.
     pub delayed: u64,
@@ -51,7 +51,7 @@ pub struct Queue {
     pub waiting: u64,
     /// The total size of the bodies.
     pub bytes: u64,
-    /// Seconds since the oldest ready message was sent.
+    /// Seconds since the oldest ready message was sent. This is an estimate, which can be too low.
     pub oldest_age_s: Option<u64>,
     /// Seconds until its pause ends; 0 if it is not paused.
     pub pause_left_s: u64,
@@ -138,7 +138,7 @@ pub struct Queues {
 pub struct QueueTotals {
     /// The number of queues and tubes.
     pub queues: u64,
-    /// Messages available for delivery.
+    /// Messages that are due, including those held back by their key, a pause or a limit.
     pub ready: u64,
     /// Messages that are not yet due.
     pub delayed: u64,
@@ -162,7 +162,7 @@ pub struct QueueSummary {
     pub name: String,
     /// False for a plain tube.
     pub managed: bool,
-    /// Messages available for delivery.
+    /// Messages that are due, including those held back by their key, a pause or a limit.
     pub ready: u64,
     /// Messages that are not yet due.
     pub delayed: u64,
@@ -172,7 +172,7 @@ pub struct QueueSummary {
     pub buried: u64,
     /// Workers and webhook senders waiting for a message.
     pub waiting: u64,
-    /// Seconds since the oldest ready message was sent.
+    /// Seconds since the oldest ready message was sent. This is an estimate, which can be too low.
     pub oldest_age_s: Option<u64>,
     /// Seconds until its pause ends; 0 if it is not paused.
     pub pause_left_s: u64,

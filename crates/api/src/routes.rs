@@ -128,9 +128,9 @@ routes! {
 
     /// Create a queue or replace its settings
     ///
-    /// Omitted settings get their defaults, except that a webhook queue keeps its `concurrency`. A plain tube becomes a
-    /// queue and keeps its jobs. With `If-None-Match: *` the queue must not exist; with `If-Match` it must have that
-    /// version.
+    /// Omitted settings get their defaults, except that a queue keeps `exhausted` and `sqs`, and a webhook queue also
+    /// its `concurrency`. A plain tube becomes a queue and keeps its jobs. With `If-None-Match: *` the queue must not
+    /// exist; with `If-Match` it must have that version.
     PutQueue(TubeName, (), ChangedSettings) -> Queue {
         put "/v1/queues/{queue}", Admin on Queue at QueueOwner, is_conditional;
         put_queue(tag = "queues", params(QueuePath), request_body = Option<ChangedSettings>)
@@ -321,9 +321,9 @@ routes! {
 
     /// Delete, retry, redrive or move messages
     ///
-    /// One request changes up to 10,000 messages atomically and reports how many are `left`. If they do not all fit into
-    /// their target queue, none is moved. Messages that changed after they were selected are skipped, so a request with a
-    /// selection is safe to retry. Also works on plain tubes.
+    /// One request changes up to 10,000 messages atomically and reports how many are `left`. If they do not all fit
+    /// into their target queue, none is moved. Messages that arrived, were buried or left the selected state after the
+    /// selection are skipped, so a request with a selection is safe to retry. Also works on plain tubes.
     ActOnMessages(TubeName, (), Action) -> Progress {
         post "/v1/queues/{queue}/actions", Admin on Queue at QueueOwner;
         act_on_messages(tag = "messages", params(QueuePath), request_body = Action)

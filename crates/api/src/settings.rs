@@ -31,7 +31,7 @@ pub struct Settings {
     pub max_retries: Option<u32>,
     /// The delay after the first failure, in seconds. It doubles with each further failure.
     pub retry_delay_s: u32,
-    /// The maximum retry delay in seconds.
+    /// The maximum backoff in seconds, before a jitter of ±20%.
     pub retry_delay_max_s: u32,
     /// The queue that receives messages that exhaust their retries.
     pub dead_letter_queue: Option<String>,
@@ -110,7 +110,8 @@ pub struct PerKey {
     pub fair: bool,
 }
 
-/// Settings to change. Omitted settings keep their value, or get their default in a new queue.
+/// Settings to change. Omitted settings keep their value, or get their default in a new queue. `PUT` resets most of
+/// them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangedSettings {
@@ -130,7 +131,7 @@ pub struct ChangedSettings {
     )]
     #[schema(value_type = u32, required = false, maximum = 43_200)]
     pub retry_delay_s: Option<u32>,
-    /// The maximum retry delay in seconds. Default: 43200.
+    /// The maximum backoff in seconds, before a jitter of ±20%. Default: 43200.
     #[serde(
         default,
         deserialize_with = "integer",
@@ -246,7 +247,8 @@ pub struct ChangedSettings {
     pub history_bytes: Option<Option<u64>>,
     /// Makes it a queue for SQS clients, even if the object is empty. A new queue then gets the defaults of SQS:
     /// unlimited retries without a delay, a retention of four days, and ordered keys if its name ends with `.fifo`. Any
-    /// other queue that has no `sqs` yet gets these retries and this order.
+    /// other queue that has no `sqs` yet gets these retries and this order, but keeps its `max_retries` if it has a
+    /// dead-letter queue.
     #[serde(
         default,
         deserialize_with = "present",

@@ -49,7 +49,7 @@ pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
     }
 }
 
-/// Whether a web page sent the request, rather than a program or a user who typed the URL.
+/// Whether the headers show that a web page sent the request, rather than a program or a user who typed the URL.
 pub(crate) fn is_from_page(headers: &HeaderMap) -> bool {
     page_header(headers).is_some()
         || header_text(headers, "sec-fetch-site").is_some_and(|site| site != "none")

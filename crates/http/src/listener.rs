@@ -43,7 +43,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 const OVERFLOW_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of a request line with its headers, and of a connection's buffer. nginx allows the same by default.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
-/// Idle time, interval and number of TCP keepalive probes. A dead client is detected after 30 s.
+/// Idle time, interval and number of TCP keepalive probes. A dead client is detected only after [`SEND_TIMEOUT`],
+/// because Linux lets the TCP user timeout override the number of probes.
 const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(15), Duration::from_secs(5), 3);
 /// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);

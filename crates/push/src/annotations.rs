@@ -96,7 +96,8 @@ pub enum DeliveryKind {
 }
 
 impl Consumer {
-    /// Returns the number of seconds for which failures during an outage of the receiver do not use up retries.
+    /// Returns the number of seconds for which failures during an outage of the receiver do not use up retries. A
+    /// `ServerError` still uses one while the circuit breaker is closed.
     pub fn outage_grace(&self) -> u32 {
         self.outage_grace_s.unwrap_or(OUTAGE_GRACE_DEFAULT_S)
     }

@@ -1,8 +1,9 @@
 //! Layer 6: webhooks, which deliver a queue's messages to a URL, and schedules, which send messages to a queue at set
 //! times.
 //!
-//! This crate uses the node as a frontend does, and writes only client commands to the log. It is the only source of
-//! outbound HTTP in a node, and connects only to allowed addresses, whatever DNS returns.
+//! This crate uses the node as a frontend does, and writes only client commands to the log. Apart from the RPCs between
+//! nodes, it is the only source of outbound HTTP in a node, and connects only to allowed addresses, whatever DNS
+//! returns.
 
 mod annotations;
 mod metrics;

@@ -136,7 +136,7 @@ fn fields_added_after_release_1f0abf3() {
     let json = r#"{"consumer":{"kind":"url","version":2,"outage_grace_s":60},"of_schedule":true}"#;
     assert_annotations(&annotations, json);
 
-    // `Last` drops unknown fields, so a round trip is enough here.
+    // `LastRun` drops unknown fields, so a round trip is enough here.
     let json = r#"{"due":60,"at":61,"sent":true,"totals":{"done":3,"failed":4}}"#;
     let last: LastRun = serde_json::from_str(json).expect("JSON");
     assert_eq!(serde_json::to_string(&last).expect("JSON"), json);

@@ -6,8 +6,9 @@ use trellis_types::Timestamp;
 
 /// Converts cluster time to wall-clock time.
 ///
-/// The cluster clock is never adjusted to the wall clock, so the current offset between them is added. The offset is
-/// truncated to whole seconds, so that small differences between readings do not change how a timestamp is formatted.
+/// The cluster clock is set from wall clocks only in a cold start, so the current offset between them is added. The
+/// offset is truncated to whole seconds, so that small differences between readings rarely change how a timestamp is
+/// formatted.
 #[derive(Clone, Copy, Debug)]
 pub struct Calendar {
     offset_ms: i128,

@@ -23,7 +23,8 @@ use crate::{
 pub(crate) async fn refuse_cross_origin(request: Request, next: Next) -> Response {
     let headers = request.headers();
     // A page on another origin cannot read the response to a GET, so links to this port are harmless. With DNS
-    // rebinding it could, which the check of `Host` below prevents.
+    // rebinding it could. The check of `Host` below prevents that only if a header identifies the page, which a GET
+    // over plain HTTP can avoid. `check_backup` therefore checks `Host` itself.
     let is_link = request.method().is_safe() && request.uri().path() != "/v1/backup";
     let offending_header = match cross_site_header(headers) {
         Some(offending_header) => (!is_link).then_some(offending_header),

@@ -30,7 +30,7 @@ pub(crate) async fn livez(State(state): State<AdminState>) -> Response {
                 .collect();
             probe_response(health.live, json!({ "checks": runtime }))
         }
-        // Opening storage can take minutes. If storage hangs, the process exits by itself.
+        // Opening storage can take minutes. If a write to the open log hangs, the process exits by itself.
         None => probe_response(true, json!({ "checks": [], "stage": stage(&state) })),
     }
 }

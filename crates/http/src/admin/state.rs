@@ -61,7 +61,7 @@ impl fmt::Debug for AdminState {
     }
 }
 
-/// The chunks of a backup, each a few MiB at most. The last one marks it as complete.
+/// The chunks of a backup, each about 1 MiB at most unless it has a large body. The last one marks it as complete.
 pub type BackupChunks = mpsc::Receiver<Vec<u8>>;
 
 /// The source of backups.

@@ -12,7 +12,9 @@ use trellis_service::{Budget, Capacity, Overload, UNBUDGETED_BYTES};
 /// How long a read waits for a slot, and then again for the memory of its result.
 const BUDGET_WAIT: Duration = Duration::from_secs(10);
 
-/// The budgets of reads. They are separate from those of sends and pulls, so that reads cannot block these.
+/// The budgets of reads. They are separate from those of sends and pulls, so that lists and searches do not use up the
+/// memory of these. The body of a single message and the response of another group also count against the response
+/// budget that pulls use.
 pub(super) struct ReadBudget {
     /// Limits the number of concurrent reads.
     slots: Budget,

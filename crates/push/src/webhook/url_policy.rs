@@ -69,7 +69,7 @@ impl UrlPolicy {
     ///
     /// # Errors
     ///
-    /// [`AddressRefused`]
+    /// A [`UrlPolicyError`] if the URL is invalid or not allowed.
     pub fn check(&self, url: &str) -> Result<Url, UrlPolicyError> {
         let malformed =
             |reason: &str| UrlPolicyError::Malformed(format!("invalid webhook URL: {reason}"));

@@ -373,7 +373,7 @@ impl Selection {
     }
 
     /// Continues the search for a message that is not selected. Returns the position at which to continue, or `None` if
-    /// it found one.
+    /// it found one. A state index of `STATES.len()` means that the search is complete.
     ///
     /// One read covers as many states as it can, because a message may change its state between two reads.
     fn find_unselected(

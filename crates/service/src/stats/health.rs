@@ -18,7 +18,7 @@ pub struct QueueHealth {
     pub conditions: Vec<(QueueCondition, u64)>,
     /// The age in seconds of the oldest ready message, except in queues that are paused or have only dead letters.
     pub backlog_age_s: u64,
-    /// Buried messages, and the messages in dead-letter queues.
+    /// Buried messages, and the dead letters that are ready in dead-letter queues.
     pub dead_letters: u64,
     /// See [`Schedule::has_missed_run`].
     pub missed_schedules: u64,

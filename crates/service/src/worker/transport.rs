@@ -18,10 +18,10 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(30);
 pub enum WorkerEvent {
     /// A JSON frame.
     Frame(Bytes),
-    /// The worker closed the connection cleanly, or the cluster failed. Its messages are released without counting a
-    /// failure.
+    /// The worker announced a planned exit, or the cluster failed or was overloaded. Its messages are released without
+    /// counting a failure.
     Closed,
-    /// The worker's connection broke. Its deliveries count as failed.
+    /// The worker's connection broke, or was closed without announcing a planned exit. Its deliveries count as failed.
     Disconnected,
 }
 

@@ -172,7 +172,8 @@ fn settlement_result(
 ) -> Result<Empty> {
     let has_expired = outcome == SettleOutcome::Stale(lease.attempt);
     match (disposition, outcome) {
-        // As on AWS, a delete succeeds even if its handle is outdated, and then has no effect.
+        // As on AWS, a delete succeeds even if its handle is outdated. It has no effect if the message has been
+        // delivered again since.
         (Disposition::Ack, _) | (_, SettleOutcome::Applied) => Ok(Empty {}),
         (Disposition::Fail { .. }, _) if has_expired => Ok(Empty {}),
         _ if has_expired => Err(Kind::MessageNotInflight

@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-/// The maximum number of attempts to settle a message.
+/// The maximum number of attempts in one call of [`QueueWorker::settle`].
 const SETTLE_ATTEMPTS: usize = 3;
 
 /// The permits of one message: for the delivery, and for the memory of its body.
