@@ -464,7 +464,8 @@ impl ClusterContext {
         }
         let is_new = self.cluster() != Some(cluster);
         self.peer_identity().set_cluster(cluster);
-        // Every bootstrap round binds again, so an unconditional wakeup would cancel the backoff after a refusal.
+        // Each retry of a bind or join request binds again, so an unconditional wakeup would cancel the backoff after a
+        // refusal.
         if is_new {
             self.bound_or_invited.notify_one();
         }

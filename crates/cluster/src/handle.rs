@@ -203,7 +203,8 @@ impl ClusterHandle {
     }
 
     /// Runs `read` on the state that this node has applied, even if it has no leader or has not started Raft. It blocks
-    /// `apply`, so it must be quick. Returns `None` while the log is being replayed.
+    /// `apply`, so it must be quick. The result is always `Some`, because a handle exists only after the log has been
+    /// replayed.
     pub fn with_machine<R>(&self, read: impl FnOnce(&Machine) -> R) -> Option<R> {
         Some(self.0.consensus.get()?.with_machine(read))
     }

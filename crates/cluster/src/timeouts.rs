@@ -48,8 +48,8 @@ pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node waits for a change to commit, or for the leader's response to a forwarded request.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long load balancers may take to notice that this node is not ready. A draining node that has peers accepts new
-/// clients for at most this long.
+/// How long load balancers may take to notice that this node is not ready. Once a draining node that has peers starts
+/// to disconnect its clients, it accepts new ones for at most this long.
 pub const LOAD_BALANCER_DELAY: Duration = Duration::from_secs(5);
 
 const _: () = {

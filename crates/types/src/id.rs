@@ -37,7 +37,7 @@ pub struct NodeId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Epoch(pub u64);
 
-/// Numbers the connections of one incarnation, from 1 and without reuse. 0 means no connection.
+/// Numbers the connections of one process, from 1 and without reuse across its incarnations. 0 means no connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 

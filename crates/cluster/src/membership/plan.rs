@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use trellis_consensus::{Member, Membership};
 use trellis_types::NodeId;
 
-/// The number of entries that a learner may lack when it is promoted. This is about one commit round of a busy cluster,
-/// so the new voter does not delay commits.
+/// The number of entries that a learner may lack when it is promoted. A busy cluster commits this many in a fraction of
+/// a second, so the new voter hardly delays commits.
 pub(crate) const PROMOTION_LAG_MAX: u64 = 64;
 
 /// The leader's view of one member.

@@ -124,8 +124,8 @@ pub(crate) async fn probe_address(
     node: NodeId,
     address: &str,
 ) -> AddressProbe {
-    // Channels are cached by node ID, but this node probes its own ID at several addresses. The default ID selects a
-    // channel by address.
+    // Channels are cached by node ID, but this node probes its own ID at several addresses. The default ID gets a new,
+    // uncached channel.
     let channel_key = if node == context.id() {
         NodeId::default()
     } else {

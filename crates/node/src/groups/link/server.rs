@@ -27,7 +27,8 @@ use crate::{
 
 /// How long sessions outlive a broken stream if their reservations cannot be orphaned for at least as long. The other
 /// node needs up to four seconds from the loss of contact to disconnect its clients, and their jobs must not be
-/// reassigned before that (ADR 0013).
+/// reassigned before that. This node notices the loss after two seconds at the earliest, which makes five in total
+/// (ADR 0013).
 const GRACE_MS: u64 = 3_000;
 
 /// The ID of a session on this link, and one of its events.
