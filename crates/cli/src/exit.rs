@@ -13,7 +13,7 @@ pub enum Exit {
     Done = 0,
     /// A check failed or a request was refused.
     Failed = 1,
-    /// The command line is invalid. Nothing was started.
+    /// The command line, or the input of a command, is invalid.
     Usage = 64,
     /// A data directory, backup or progress file is corrupt. A node's corrupt data directory is quarantined until
     /// `trellis rebuild`.
@@ -26,9 +26,11 @@ pub enum Exit {
     System = 71,
     /// The data directory cannot be created, or another process has locked it.
     DataDir = 73,
-    /// A disk write or sync failed or hung, so the node stopped. Check the disk before restarting it.
+    /// A disk write or sync failed or hung, so the node stopped. Check the disk before restarting it. Other commands
+    /// use it for a file that they cannot read or write.
     Disk = 74,
-    /// A temporary failure, such as a startup timeout. A retry may succeed.
+    /// A temporary failure, such as an interrupted command or a node that must restart to rejoin its cluster. A retry
+    /// may succeed.
     Temporary = 75,
     /// The data directory has an unknown format or belongs to a stale or removed member, or the cluster's feature level
     /// is too new.

@@ -20,7 +20,7 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time limit of one step, which is long enough for a new node to copy the whole state.
+/// The time limit of one step, which includes the time that a new node takes to copy the whole state.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long to wait for a quorum, without which no membership change is possible. It outlasts an election or a restart.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The status fields by section, in the order that is most useful for troubleshooting. docs/troubleshooting.md explains
-/// each.
+/// most of them.
 const STATUS_SECTIONS: [&[&str]; 4] = [
     &[
         "name",

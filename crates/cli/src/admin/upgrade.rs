@@ -138,7 +138,7 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
     let mut refused = None;
     for response in responses {
         match response {
-            // A node that is starting or quarantined has no status.
+            // A node that is starting has no status.
             Ok(response) if response.status == 503 => {
                 no_cluster = response.into_result().err().unwrap_or(no_cluster);
             }

@@ -20,7 +20,8 @@ pub enum WebhooksCommand {
         /// Maximum number of concurrent requests. Default: the queue's concurrency limit, or 10 if it has none.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         concurrency: Option<u32>,
-        /// How long an outage of the receiver costs no retries: seconds, or 5m, 2h, 7d; 0 counts every failure. If
+        /// How long an outage of the receiver costs no retries: seconds, or 5m, 2h, 7d; 0 counts every failure. A
+        /// timeout, or a 5xx status other than 502, 503 or 504, costs a retry until the circuit breaker opens. If
         /// omitted, the current value stays; the default is 1d.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         outage_grace: Option<u32>,

@@ -42,7 +42,7 @@ use shutdown::Shutdown;
 /// redelivered after this time.
 const LEASE_SECONDS: u32 = 60;
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_SECONDS as u64 / 3);
-/// The long-poll time, which bounds how long an idle worker takes to shut down.
+/// The long-poll time, which bounds how long an idle worker takes to shut down, provided that its node responds.
 const WAIT_SECONDS: u32 = 5;
 /// How long to wait for a node's response. It is longer than the long poll, but short enough to settle on another node
 /// before the lease expires.

@@ -54,7 +54,7 @@ impl ProcessGroup {
     /// Sends SIGTERM to the group, and SIGKILL to what is left of it after `grace`.
     pub(super) fn terminate(&mut self, grace: Duration) {
         let (group, started) = (Pid::from_child(&self.leader), Instant::now());
-        // The signals fail only if the group has already ended.
+        // The signals fail if the group has already ended, or has only processes of other users left.
         let _ = kill_process_group(group, Signal::TERM);
         while started.elapsed() < grace {
             // A shell exits at once, while the programs that it has started may still be cleaning up.

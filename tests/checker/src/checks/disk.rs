@@ -7,7 +7,8 @@ use crate::{
     history::{MILLI, Nanos, NodeEvent},
 };
 
-/// How long after a disk failure a node may still acknowledge writes, which it may have synced before the failure.
+/// A node may still acknowledge the writes that it receives within this time after a disk failure, because it may not
+/// have noticed the failure yet.
 const GRACE_PERIOD_MS: u64 = 1_000;
 
 /// Reports the first write that a node received more than [`GRACE_PERIOD_MS`] after its disk failed, and acknowledged

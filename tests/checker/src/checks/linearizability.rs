@@ -36,7 +36,7 @@ const EXCERPT_JOBS_MAX: usize = 5;
 /// The results of the per-job searches.
 #[derive(Debug, Default)]
 pub(crate) struct JobResults {
-    /// One finding for each job that is not linearizable.
+    /// One finding for each job that is not linearizable, up to [`JOB_FINDINGS_MAX`].
     pub(crate) findings: Vec<Finding>,
     /// The tubes of the jobs in `findings`.
     pub(crate) failed_tubes: BTreeSet<TubeName>,

@@ -185,9 +185,8 @@ pub struct TimeBounds {
     pub late_ms: u64,
     /// The node lease: how long an unreachable node keeps its sessions.
     pub lease_ms: u64,
-    /// Whether the timeout of a blocked reserve, in the absence of faults, proves that no job was ready. Set it to
-    /// false if the machine can be so busy that a healthy node is suspended and its reserves are skipped. It does not
-    /// affect reserves with a zero timeout.
+    /// Whether the checker takes the timeout of a blocked reserve, in the absence of faults, as proof that no job was
+    /// ready. It does not affect reserves with a zero timeout, or those across groups.
     #[serde(default, rename = "firm_waits")]
     pub strict_reserve_timeouts: bool,
 }

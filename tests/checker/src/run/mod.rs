@@ -130,11 +130,12 @@ impl Run {
         GroupStalls(stalls.collect())
     }
 
-    /// Whether a `TIMED_OUT` reply to this reserve proves that no job was ready.
+    /// Whether the checker takes a `TIMED_OUT` reply to this reserve as proof that no job was ready.
     ///
-    /// A blocked reserve on a suspended node is skipped, so it can time out although a job is ready. This cannot happen
-    /// to a poll (a timeout of zero), or to a reserve across groups, which polls again before it times out. During a
-    /// drain the reply proves nothing, because a draining node delivers no jobs.
+    /// It does for a poll (a timeout of zero), and for a reserve across groups, which polls again before it times out.
+    /// Any other reserve counts only with `strict_reserve_timeouts` and in the absence of faults. That is more lenient
+    /// than the cluster, which postpones the timeout of a suspended node's reserve while a job is ready (ADR 0004).
+    /// During a drain the reply proves nothing, because a draining node delivers no jobs.
     pub fn timeout_proves_empty(&self, op: &Operation) -> bool {
         if self.is_during_node_drain(op) {
             return false;

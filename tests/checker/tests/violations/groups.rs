@@ -21,8 +21,8 @@ fn two_groups() -> Fixture {
     let mut fixture = Fixture::new();
     let header = fixture.header();
     header.groups = vec![group(&["n1"], "t"), group(&["n2", "n3"], "u")];
-    // Use the setting of tests with real processes, where a blocked reserve in one group may time out despite a ready
-    // job.
+    // Use the setting of tests with real processes, under which the checker ignores the timeout of a blocked reserve
+    // whose tubes are all in one group.
     header.bounds.strict_reserve_timeouts = false;
     fixture
 }
@@ -110,7 +110,7 @@ fn a_timeout_across_groups_requires_all_tubes_to_be_empty() {
     };
     timed_out(&["t"]).assert_passes();
     timed_out(&["t", "u"]).assert_violates(I17);
-    // A blocked reserve in a single group may have been skipped because its node was suspended.
+    // Without `strict_reserve_timeouts`, the checker ignores the timeout of a blocked reserve within one group.
     timed_out(&["u"]).assert_passes();
 }
 

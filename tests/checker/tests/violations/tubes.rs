@@ -164,7 +164,7 @@ fn a_timeout_despite_a_ready_job_requires_a_fault() {
         fixture
     };
     waited(false).assert_violates(I17);
-    // During a fault, the node may have been suspended, so that its blocked reserve was skipped.
+    // During a fault, the checker ignores the timeout of a blocked reserve.
     waited(true).assert_passes();
 }
 

@@ -41,7 +41,8 @@ impl World {
         backup.log_flushed(u64::MAX);
         backup.hold_windows(false);
         let loaded = backup.load()?;
-        // Make the same changes as `trellis restore`, but with a fixed gap in the job IDs.
+        // Make the same changes as `trellis restore`, but with a fixed gap in the job IDs, and with retention paused
+        // from the time of the last entry.
         let mut machine = with_meta(&loaded.machine, |meta| {
             meta.raise_level(FEATURE_LEVEL);
             meta.skip_ids(1_000_000_000);

@@ -107,8 +107,8 @@ impl Target {
         error.map_or(Ok(()), Err)
     }
 
-    /// Buries jobs that were put with [`BURY_DELAY`]. Each `reserve-job` is pipelined with its `bury`, so the job does
-    /// not become ready in between.
+    /// Buries jobs that were put with [`BURY_DELAY`]. A job is reserved in between, and would become ready if the
+    /// connection were lost then. Each `reserve-job` is pipelined with its `bury` to keep that time short.
     pub(crate) fn bury(
         &mut self,
         jobs: impl Iterator<Item = (JobId, Priority)>,

@@ -30,6 +30,7 @@ pub(crate) struct Source {
     readers: Vec<BeanstalkClient>,
     watched: TubeName,
     /// How many bodies to request at once, so that they fit the byte limit even if each has the server's maximum size.
+    /// It is at least one.
     bodies_per_round: usize,
     /// How many IDs after a peeked job are scanned for jobs in the same tube and state. It adapts to how many the last
     /// scan found.

@@ -203,8 +203,8 @@ impl Nemesis {
                 (vec![victim], 0, Undo::Nothing)
             }
             Fault::Drain => {
-                // This is the shutdown sequence after `SIGTERM`. The process is killed and restarted when the fault
-                // ends.
+                // This is the shutdown sequence after `SIGTERM`, without its waits for webhooks and WebSocket sessions.
+                // The process is killed and restarted when the fault ends.
                 let limit = self.random.random_range(0..3_000);
                 world.hosts[victim].spawn(move |node| async move {
                     node.cluster()
