@@ -109,11 +109,11 @@ pub enum RunVerdict {
     /// The faults took effect, enough operations were acknowledged, and no invariant was violated.
     #[serde(rename = "sound")]
     Passed,
-    /// An invariant was violated, or the cluster did not recover.
+    /// An invariant was violated, the cluster did not recover, or a disk scenario found that the server misbehaved.
     #[serde(rename = "broken")]
     Failed,
-    /// The run neither passed nor failed. For example, a nemesis returned an error, the workload did too little, or one
-    /// of a disk scenario's own expectations was not met.
+    /// The run neither passed nor failed. For example, a nemesis returned an error, the workload did too little, or a
+    /// disk scenario's fault had no effect.
     #[serde(rename = "rejected")]
     Inconclusive,
 }

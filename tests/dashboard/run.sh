@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs one of the programs here with the packages that `install.sh` put into the cache, for five minutes at most.
+# Runs one of the programs here with the packages that `install.sh` put into the cache, for at most 14 minutes.
 set -eu
 
 cd "$(dirname "$0")/../.."

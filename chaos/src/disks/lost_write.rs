@@ -65,7 +65,7 @@ pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
                 }
                 refused_starts += 1;
                 error_lines.push(last_line);
-                // Follow the error message's advice: empty the data directory, so that the node joins again.
+                // Empty the data directory, so that the node joins again.
                 for entry in fs::read_dir(cluster.disk(node)?.path())? {
                     let path = entry?.path();
                     match path.is_dir() {

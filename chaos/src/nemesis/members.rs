@@ -144,8 +144,8 @@ impl Nemesis for RemoveMember {
                 &rules,
             )?
         };
-        // Without the third node's acknowledgements, the change needs those of the node that it removes, or a new
-        // leader.
+        // The new configuration consists of the leader and the third node, so this leader cannot complete the change
+        // without the third node's acknowledgements.
         let path = format!("/v1/members/{}?force=true", node_name(victim));
         let first_attempt =
             cluster.admin_request(leader, "DELETE", &path, "", Duration::from_secs(4));

@@ -9,7 +9,7 @@ import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 
-/** The Java client at work; the story is in the README one folder up. */
+/** Runs the scenario that tests/clients/README.md describes with the Java client. */
 public final class Story {
     private static final String TUBE = System.getenv("TUBE");
 
