@@ -1,7 +1,7 @@
 //! Runs the TLS handshakes of clients on a separate, low-priority thread.
 //!
-//! A handshake's signature takes up to a millisecond, and all clients of a failed node reconnect at once. On the main
-//! runtime, that burst would delay Raft and the established connections.
+//! A handshake's signature can take a millisecond or more, and all clients of a failed node reconnect at once. On the
+//! main runtime, that burst would delay Raft and the established connections.
 
 use std::{io, net::TcpStream as StdTcpStream, sync::Arc, thread};
 

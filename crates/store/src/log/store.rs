@@ -138,7 +138,7 @@ impl LogStore {
     }
 
     /// Returns the size of the entries after `index`, or of all entries for `None`, to within about 1 MiB. This is how
-    /// much the log has grown since a snapshot at `index`.
+    /// much the log has grown since a snapshot at `index`. Each entry counts as at least 512 bytes.
     pub fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.context.watermarks.bytes_after(index)
     }

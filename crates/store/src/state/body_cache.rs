@@ -42,7 +42,7 @@ impl BodyCache {
 
     /// Adds the bodies of new jobs, which must be sorted by ID.
     ///
-    /// Each body is copied. The original is a slice of a log entry, and would keep that whole entry in memory.
+    /// Each body is copied, so that a slice cannot keep a larger buffer in memory.
     pub(super) fn extend(&self, bodies: &[(JobId, Bytes)]) {
         let mut entries = self.entries.lock();
         for (job, body) in bodies {
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(entries.bytes, entries.bodies.len() * ENTRY_OVERHEAD_BYTES);
     }
 
-    /// A body arrives as a slice of a log entry with many jobs, and must not keep that entry in memory.
+    /// If a body is a slice of a log entry with many jobs, it must not keep that entry in memory.
     #[test]
     fn a_cached_body_keeps_nothing_else_in_memory() {
         let entry = Bytes::from(vec![7; 100_000]);

@@ -51,8 +51,8 @@ pub struct Record {
 pub enum FileEnd {
     /// All records were read.
     Complete,
-    /// The last record was only partly written, for example because the server was killed. No client received a reply
-    /// for it.
+    /// The last record was only partly written. If the server was killed while writing it, no client received a reply
+    /// for it. After a power failure one may have, because by default beanstalkd replies before it syncs.
     TornRecord {
         /// The file offset of the record.
         offset: u64,

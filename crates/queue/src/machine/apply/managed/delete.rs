@@ -2,8 +2,8 @@
 //!
 //! The command checks all conditions before it changes anything. It removes an empty queue at once. Otherwise it marks
 //! the queue as closed and being deleted, and the queue's retention timer then deletes the messages, a bounded number
-//! per log entry. The mark and the timer are replicated, so the deletion finishes even if the node that requested it
-//! fails.
+//! per log entry. Only those in flight are deleted all at once, in the last step. The mark and the timer are
+//! replicated, so the deletion finishes even if the node that requested it fails.
 
 use super::settle::RemovalReason;
 use crate::{

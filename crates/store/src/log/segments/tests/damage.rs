@@ -52,7 +52,7 @@ fn a_flipped_bit_is_rejected_even_in_obsolete_sectors() {
     }
 }
 
-/// Fault 33: the disk acknowledged a write that it did not perform. Only for the last write is that indistinguishable
+/// Fault 36: the disk acknowledged a write that it did not perform. Only for the last write is that indistinguishable
 /// from a crash.
 #[test]
 fn a_lost_sector_before_the_last_write_is_rejected() {
