@@ -143,7 +143,7 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
                 no_cluster = response.into_result().err().unwrap_or(no_cluster);
             }
             Ok(response) => match response.into_result().and_then(parse) {
-                Ok(status) => statuses.push(status),
+                Ok(status) => statuses.extend(status),
                 Err(failure) => refused = Some(failure),
             },
             Err(failure) => no_cluster = failure,
@@ -159,8 +159,12 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
     }
 }
 
-fn parse(body: serde_json::Value) -> Result<Status, Failure> {
-    serde_json::from_value(body).map_err(|error| {
+/// Returns `None` for a node that was quarantined before it could open its storage, and so knows no cluster.
+fn parse(body: serde_json::Value) -> Result<Option<Status>, Failure> {
+    if body["stage"] == "quarantined" && body.get("members").is_none() {
+        return Ok(None);
+    }
+    serde_json::from_value(body).map(Some).map_err(|error| {
         let message =
             format!("the response is not a node's status ({error}); is --addr an admin port?");
         Failure::new(Exit::Failed, message)

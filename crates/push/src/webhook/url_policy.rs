@@ -7,7 +7,7 @@
 use std::{
     future::Future,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs},
     pin::Pin,
     sync::Arc,
 };
@@ -168,9 +168,14 @@ pub(crate) fn system_lookup() -> Lookup {
     Arc::new(move |name| {
         let permits = Arc::clone(&permits);
         Box::pin(async move {
-            let _permit = permits.acquire().await.map_err(io::Error::other)?;
-            let found = tokio::net::lookup_host((name, 0)).await?;
-            Ok(found.map(|address| address.ip()).collect())
+            let permit = permits.acquire_owned().await.map_err(io::Error::other)?;
+            // The thread owns the permit, because a lookup continues after its request has timed out.
+            let lookup = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                let found = (name, 0).to_socket_addrs()?;
+                Ok(found.map(|address| address.ip()).collect())
+            });
+            lookup.await?
         })
     })
 }

@@ -169,9 +169,8 @@ fn verify(
     let hash = sha256(presented.as_bytes());
     // Compare even if the ID is unknown, so that timing does not distinguish that from a wrong secret.
     let expected = entry.map_or([0; 32], |entry| entry.sha256);
-    let entry = entry
-        .filter(|_| constant_time_eq(&hash, &expected))
-        .ok_or(TokenError::Invalid)?;
+    let matches = constant_time_eq(&hash, &expected);
+    let entry = entry.filter(|_| matches).ok_or(TokenError::Invalid)?;
     if entry.expires_at.is_some_and(|until| until <= now) {
         return Err(TokenError::Expired);
     }
