@@ -125,7 +125,9 @@ fn a_put_costs_one_entry_also_on_a_connection_of_its_own() {
     let deployment = Deployment::start();
     let mut producer =
         Client::for_tube(deployment.address(), &tube("long-lived")).expect("a client");
-    deployment.assert_cost(0, (1, 0), || drop(producer.put("job", 0).expect("a job")));
+    deployment.assert_cost(0, (1, 0), || {
+        producer.put("job", 0).expect("a job");
+    });
     deployment.assert_cost(0, (1, 0), || {
         let mut request = deployment.connect();
         request
