@@ -1,5 +1,5 @@
 //! Corrupts the data of one node in a cluster of real processes, by flipping a bit in a file (faults 33 to 35 in
-//! `docs/fault-report.md`) or by editing its stored state.
+//! `docs/internals/fault-report.md`) or by editing its stored state.
 //!
 //! The cluster must lose no job. The node must either keep serving correct data, or report the damage and stop serving
 //! until `trellis rebuild` repairs it.
@@ -421,7 +421,7 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
     }));
 }
 
-/// Returns the fault number in `docs/fault-report.md` of a bit flip in this kind of file.
+/// Returns the fault number in `docs/internals/fault-report.md` of a bit flip in this kind of file.
 fn fault_number(kind: &str) -> u32 {
     match kind.split(':').next() {
         Some("log") => 33,

@@ -4,7 +4,7 @@ from typing import Any
 
 import schemathesis
 
-# The API limits these fields in bytes (docs/limits.md), but `maxLength` in JSON Schema counts characters.
+# The API limits these fields in bytes (docs/reference/limits.md), but `maxLength` in JSON Schema counts characters.
 BYTES_MAX = {"key": 128, "error": 200, "id": 255, "dedup_id": 255}
 
 

@@ -70,7 +70,7 @@ pub(super) fn write_groups(out: &mut String, results: &Results) -> Result<()> {
     }
     writeln!(
         out,
-        "These chaos runs had two [groups](groups.md) (shards) of three nodes. The checker also verifies:\n"
+        "These chaos runs had two [groups](../operations/sharding.md) (shards) of three nodes. The checker also verifies:\n"
     )?;
     write_invariants(out, &Invariant::SHARDED)?;
     writeln!(

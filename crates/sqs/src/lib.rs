@@ -1,5 +1,5 @@
 //! Layer 8: the JSON protocol of Amazon SQS, on top of the service layer. It has no sockets: `trellis_http` passes it
-//! the requests of the API port. See docs/sqs.md and docs/adr/0020.
+//! the requests of the API port. See docs/guides/sqs.md and docs/internals/adr/0020.
 
 mod action;
 mod context;

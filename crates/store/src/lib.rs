@@ -14,7 +14,7 @@
 //! state's applied index. This crate stores data in order, reports when it is durable, and stops the process if the
 //! disk fails. It also reads and writes backups.
 //!
-//! See design 10 to 12. A citation such as "fault 33" refers to the table in `docs/fault-report.md`.
+//! See design 10 to 12. A citation such as "fault 33" refers to the table in `docs/internals/fault-report.md`.
 
 mod backup;
 mod codec;

@@ -1,4 +1,4 @@
-# The procedures are in docs/kubernetes.md and the pages that it links to.
+# The procedures are in docs/operations/kubernetes.md and the pages that it links to.
 
 # Number of nodes: 1, 3, 5 or 7. Before lowering it, run `trellis scale --to N`.
 replicas: 3
@@ -19,7 +19,7 @@ fullnameOverride: ""
 # the chart derives from other values. A change causes a rolling restart.
 config: {}
 
-# Each node's volume. Only the size can be changed later (docs/kubernetes.md, "Larger volumes").
+# Each node's volume. Only the size can be changed later (docs/operations/kubernetes.md, "Larger volumes").
 storage:
   size: 10Gi
   # Defaults to the cluster's default class. Use block storage, not a network file system: every write waits for a sync.
@@ -49,7 +49,7 @@ api:
   enabled: false
 
 # An Ingress for the HTTP API, SQS and the dashboard. Requires api.enabled and accessSecret. For SQS, the controller must allow
-# 20-second waits and 8 MiB bodies (docs/sqs.md).
+# 20-second waits and 8 MiB bodies (docs/guides/sqs.md).
 ingress:
   enabled: false
   className: ""
@@ -79,7 +79,7 @@ networkPolicy:
   admin:
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
 
-# See docs/kubernetes-security.md.
+# See docs/operations/kubernetes-security.md.
 tls:
   # TLS between nodes: "off", "both" or "required". A running cluster must go through "both".
   peers: "off"
@@ -115,7 +115,7 @@ upgradeCheck:
   # Allows upgrades while a voter is missing. Set it only for a repair.
   allowMissingVoters: false
 
-# See docs/kubernetes-recovery.md.
+# See docs/operations/kubernetes-recovery.md.
 backup:
   # The PersistentVolumeClaim that stores backups. You create it.
   claim: ""
@@ -128,14 +128,14 @@ backup:
   # "latest" or a file name. While it is set, only the first node runs, and restores this backup if its volume is empty.
   restore: ""
 
-# Starts a new cluster from one node after a majority of the volumes was lost. See docs/kubernetes-recovery.md.
+# Starts a new cluster from one node after a majority of the volumes was lost. See docs/operations/kubernetes-recovery.md.
 recovery:
   # The surviving pod, such as trellis-1.
   pod: ""
   # The ID of the cluster to give up, from `trellis status`.
   cluster: ""
 
-# Other releases in this namespace that form one sharded queue with this one (docs/kubernetes.md, "Several groups").
+# Other releases in this namespace that form one sharded queue with this one (docs/operations/kubernetes.md, "Several groups").
 groups: []
 
 monitoring:

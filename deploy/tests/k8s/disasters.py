@@ -1,4 +1,4 @@
-"""The procedures of docs/kubernetes-recovery.md, with mistakes on the way. Each test gets an empty namespace."""
+"""The procedures of docs/operations/kubernetes-recovery.md, with mistakes on the way. Each test gets an empty namespace."""
 
 import contextlib
 import json

@@ -4,7 +4,7 @@
 //! protocols. It measures its own CPU usage, so that a reader can tell whether the load generator was the bottleneck.
 //!
 //! The exit code is 1 if an operation failed or a measurement is missing, and 2 for an error that aborts the command.
-//! See `docs/performance.md`.
+//! See `docs/reference/performance.md`.
 
 mod comparison;
 mod disk;

@@ -1,6 +1,6 @@
 //! Runs the protocol scripts in `tests/protocol` against beanstalkd and several Trellis topologies.
 //!
-//! It also checks that the scripts cover the edge cases of `docs/protocol.md`, and that `docs/COMPAT.md` lists the
+//! It also checks that the scripts cover the edge cases of `docs/internals/beanstalkd-protocol.md`, and that `docs/reference/beanstalkd-compatibility.md` lists the
 //! differences that they mark.
 
 use std::{
@@ -21,7 +21,7 @@ use trellis_testkit::{
 /// The timeout of an admin request, which may have to wait for a routing change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The number of edge cases in `docs/protocol.md`.
+/// The number of edge cases in `docs/internals/beanstalkd-protocol.md`.
 const EDGE_CASES: u32 = 147;
 
 /// Loads all scripts, or only those whose title or file name contains `TRELLIS_TALK` if that is set.
@@ -270,7 +270,7 @@ fn every_edge_case_has_a_script_or_an_exemption() {
     assert!(both.is_empty(), "both covered and exempt: {both:?}");
 }
 
-/// Prints every difference from beanstalkd that the scripts mark, and checks that `docs/COMPAT.md` lists each with the
+/// Prints every difference from beanstalkd that the scripts mark, and checks that `docs/reference/beanstalkd-compatibility.md` lists each with the
 /// same reason.
 #[test]
 fn compat_lists_every_difference_with_its_reason() {
@@ -294,7 +294,10 @@ fn compat_lists_every_difference_with_its_reason() {
             difference.name
         );
     }
-    let compat = fs::read_to_string(repository_path("docs/COMPAT.md")).expect("docs/COMPAT.md");
+    let compat = fs::read_to_string(repository_path(
+        "docs/reference/beanstalkd-compatibility.md",
+    ))
+    .expect("docs/reference/beanstalkd-compatibility.md");
     let mut missing = Vec::new();
     for difference in reasons.values() {
         let kind = match difference.kind {
@@ -309,7 +312,7 @@ fn compat_lists_every_difference_with_its_reason() {
     }
     assert!(
         missing.is_empty(),
-        "docs/COMPAT.md lacks:\n{}",
+        "docs/reference/beanstalkd-compatibility.md lacks:\n{}",
         missing.join("\n")
     );
 }

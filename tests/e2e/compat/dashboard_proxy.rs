@@ -1,4 +1,4 @@
-//! Runs the nginx configuration from `docs/dashboard.md` in front of a node.
+//! Runs the nginx configuration from `docs/guides/dashboard.md` in front of a node.
 
 use std::{
     fs,
@@ -32,7 +32,7 @@ fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
         .expect("a node");
     user(&cluster, 0).expect_ok("PUT", "/queues/schedule%2Freport", json!({}));
 
-    let manual = include_str!("../../../docs/dashboard.md");
+    let manual = include_str!("../../../docs/guides/dashboard.md");
     let location = manual
         .split("```nginx")
         .nth(1)

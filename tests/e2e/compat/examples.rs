@@ -109,7 +109,7 @@ fn readme(shell: &Shell) -> Process {
 }
 
 fn queue_guide(shell: &Shell, receiver: &Receiver) {
-    let mut page = Page::read("docs/queues.md");
+    let mut page = Page::read("docs/guides/managed-queues.md");
     shell.run(&page.next("queues pull emails"));
     let delayed = shell.run(&page.next("queues fail emails"));
     assert_contains(&delayed, "ann@example.com");
@@ -142,7 +142,7 @@ fn queue_guide(shell: &Shell, receiver: &Receiver) {
 
 /// Every block of this guide is a worker that must print and acknowledge a message.
 fn worker_guide(shell: &Shell) {
-    let page = Page::read("docs/workers.md");
+    let page = Page::read("docs/guides/workers.md");
     assert!(!page.blocks.is_empty());
     shell.write("send.sh", "#!/bin/sh\ncat\n");
     shell.run(r#"chmod +x send.sh; cp "$TESTS"/clients/go/go.{mod,sum} ."#);
@@ -183,7 +183,7 @@ fn worker_guide(shell: &Shell) {
 }
 
 fn ordering_guide(shell: &Shell) {
-    let mut page = Page::read("docs/ordering.md");
+    let mut page = Page::read("docs/guides/ordering.md");
     let pulled = shell.run(&page.next("--per-key-ordered"));
     assert_eq!(pulled.matches("\"created\"").count(), 2, "{pulled}");
     assert!(!pulled.contains("\"paid\""), "{pulled}");
@@ -199,7 +199,7 @@ fn ordering_guide(shell: &Shell) {
 }
 
 fn webhook_guide(shell: &Shell, receiver: &Receiver) {
-    let mut page = Page::read("docs/webhooks.md");
+    let mut page = Page::read("docs/guides/webhooks.md");
     let setup = page.next("webhooks set hooks");
     let output = shell.run(&setup.replace(EXAMPLE_URL, &receiver.url()));
     let secret = output

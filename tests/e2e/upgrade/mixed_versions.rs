@@ -19,7 +19,7 @@ use trellis_testkit::{
     wait_until,
 };
 
-/// The fault number of a rolling upgrade in `docs/fault-report.md`.
+/// The fault number of a rolling upgrade in `docs/internals/fault-report.md`.
 const UPGRADE: u32 = 44;
 
 fn output(command: &mut Command) -> String {

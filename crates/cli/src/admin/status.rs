@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// The status fields by section, in the order that is most useful for troubleshooting. docs/troubleshooting.md explains
+/// The status fields by section, in the order that is most useful for troubleshooting. docs/operations/troubleshooting.md explains
 /// each.
 const STATUS_SECTIONS: [&[&str]; 4] = [
     &[

@@ -97,7 +97,7 @@ pub(crate) fn no_leader_reason(context: &ClusterContext) -> String {
         });
         format!(
             "no majority of voters is reachable, so there is no leader and membership cannot change: start {}; if \
-             their disks are permanently lost, see docs/troubleshooting.md",
+             their disks are permanently lost, see docs/operations/troubleshooting.md",
             unresponsive.collect::<Vec<_>>().join(" and ")
         )
     }

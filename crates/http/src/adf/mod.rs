@@ -1,4 +1,4 @@
-//! The frontend for clients of Adf.QueueServer, another queue server (docs/adf.md). It has its own port and speaks
+//! The frontend for clients of Adf.QueueServer, another queue server (docs/guides/adf.md). It has its own port and speaks
 //! WebSocket and HTTP.
 //!
 //! An Adf queue has a left end (the front) and a right end (the back). A client pushes to either end and pulls from the

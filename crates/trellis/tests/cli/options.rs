@@ -1,5 +1,5 @@
 //! Tests of the binary's flags, usage errors, Unix sockets and socket activation. They cover edge cases 133 and 134 of
-//! `docs/protocol.md`.
+//! `docs/internals/beanstalkd-protocol.md`.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Starts a cluster from the example configuration in `docs/three-machines.md`, adapted to run on one machine.
+//! Starts a cluster from the example configuration in `docs/operations/three-machines.md`, adapted to run on one machine.
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the first code block of `language` in the page.
 fn example(language: &str) -> String {
-    let page = Path::new("../../docs/three-machines.md");
+    let page = Path::new("../../docs/operations/three-machines.md");
     let page = fs::read_to_string(page).expect("the page");
     let (_, block) = page
         .split_once(&format!("```{language}\n"))

@@ -176,7 +176,7 @@ fn check_reserve_timeouts(run: &Run) -> Option<Finding> {
         let description = match timeout {
             None => "a reserve without a timeout timed out".to_owned(),
             // A draining node ends the reserve of a client that holds a job within a second, so that the client can
-            // settle the job (docs/COMPAT.md).
+            // settle the job (docs/reference/beanstalkd-compatibility.md).
             Some(_) if run.is_during_node_drain(op) => return None,
             Some(timeout) if waited.saturating_add(early) < timeout.as_ms() * MILLI => {
                 format!(

@@ -58,7 +58,7 @@ pub(super) enum Fault {
     Restore,
 }
 
-/// Each fault with its relative weight, its number in `docs/fault-report.md`, and its name.
+/// Each fault with its relative weight, its number in `docs/internals/fault-report.md`, and its name.
 const FAULTS: [(Fault, u32, u32, &str); 25] = [
     (Fault::Kill, 10, 1, "kill"),
     (Fault::KillTwo, 2, 5, "kill two"),
@@ -108,7 +108,7 @@ impl Fault {
         row.map_or((0, "?"), |(_, _, number, name)| (*number, name))
     }
 
-    /// Returns the fault's number in `docs/fault-report.md`.
+    /// Returns the fault's number in `docs/internals/fault-report.md`.
     pub(super) fn number(self) -> u32 {
         self.number_and_name().0
     }

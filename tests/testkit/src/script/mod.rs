@@ -43,7 +43,7 @@ pub struct Script {
     pub title: String,
     /// The value of `$t`: a tube name that is unique to this script.
     pub tube: String,
-    /// The numbers of the edge cases in `docs/protocol.md` that its comments cite.
+    /// The numbers of the edge cases in `docs/internals/beanstalkd-protocol.md` that its comments cite.
     pub edges: BTreeSet<u32>,
     /// Set by `@alone`. No other script may use the server meanwhile, because this one checks server-wide counters.
     pub alone: bool,
@@ -60,7 +60,7 @@ pub struct Script {
 pub struct Difference {
     /// Whether the difference is deliberate or due to beanstalkd's version.
     pub kind: DifferenceKind,
-    /// The short name under which `docs/COMPAT.md` lists it.
+    /// The short name under which `docs/reference/beanstalkd-compatibility.md` lists it.
     pub name: String,
     /// The explanation. It is empty if another script gives it.
     pub reason: String,

@@ -1,4 +1,4 @@
-//! Checks that citations of `docs/design.md` and `docs/protocol.md` refer to numbers that exist there. Examples are
+//! Checks that citations of `docs/internals/design.md` and `docs/internals/beanstalkd-protocol.md` refer to numbers that exist there. Examples are
 //! `design 5.2`, `P4`, `protocol 5.3` and `edges 2, 7-9`.
 
 use std::collections::BTreeSet;
@@ -23,9 +23,10 @@ enum CitationKind {
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let find_file = |path: &str| tree.files.iter().find(|file| file.path == path);
-    let (Some(design), Some(protocol)) =
-        (find_file("docs/design.md"), find_file("docs/protocol.md"))
-    else {
+    let (Some(design), Some(protocol)) = (
+        find_file("docs/internals/design.md"),
+        find_file("docs/internals/beanstalkd-protocol.md"),
+    ) else {
         return Vec::new(); // The `documents` rule reports the missing file.
     };
     let mut defined = defined_numbers(design, CitationKind::Design);
@@ -35,14 +36,18 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
         for (line, kind, number) in citations(&comment_words(file)) {
             if !defined.contains(&(kind, number.to_owned())) {
                 let message = match kind {
-                    CitationKind::Design => format!("design {number} is not in docs/design.md"),
+                    CitationKind::Design => {
+                        format!("design {number} is not in docs/internals/design.md")
+                    }
                     CitationKind::Promise => {
-                        format!("the promise {number} is not in docs/design.md")
+                        format!("the promise {number} is not in docs/internals/design.md")
                     }
                     CitationKind::Protocol => {
-                        format!("protocol {number} is not in docs/protocol.md")
+                        format!("protocol {number} is not in docs/internals/beanstalkd-protocol.md")
                     }
-                    CitationKind::Edge => format!("edge {number} is not in docs/protocol.md"),
+                    CitationKind::Edge => {
+                        format!("edge {number} is not in docs/internals/beanstalkd-protocol.md")
+                    }
                 };
                 findings.push(Finding::new(&file.path, line, message));
             }
@@ -178,10 +183,13 @@ mod tests {
     fn citations_of_undefined_numbers_are_reported() {
         let tree = Tree::from_files(&[
             (
-                "docs/design.md",
+                "docs/internals/design.md",
                 "## 1. Promises\n\n**P1** Kept.\n\n## 5. A write\n\n**5.1** So.\n",
             ),
-            ("docs/protocol.md", "### 5.3 `reserve`\n\n1. An edge.\n"),
+            (
+                "docs/internals/beanstalkd-protocol.md",
+                "### 5.3 `reserve`\n\n1. An edge.\n",
+            ),
             (
                 "good.rs",
                 "// design 5, design 5.1, P1, protocol 5.3, edge 1\n",

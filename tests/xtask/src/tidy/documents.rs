@@ -11,11 +11,11 @@ const REQUIRED_DOCUMENTS: &[&str] = &[
     "LICENSE-MIT",
     "LICENSE-APACHE",
     "docs/ARCHITECTURE.md",
-    "docs/COMPAT.md",
-    "docs/design.md",
-    "docs/operations.md",
-    "docs/protocol.md",
-    "docs/adr/0000-template.md",
+    "docs/reference/beanstalkd-compatibility.md",
+    "docs/internals/design.md",
+    "docs/reference/server.md",
+    "docs/internals/beanstalkd-protocol.md",
+    "docs/internals/adr/0000-template.md",
 ];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
@@ -45,10 +45,10 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Checks that `docs/operations.md` has a table row for each exit code of the CLI. The settings reference is generated,
+/// Checks that `docs/reference/server.md` has a table row for each exit code of the CLI. The settings reference is generated,
 /// so it needs no such check.
 fn check_exit_codes(tree: &Tree, findings: &mut Vec<Finding>) {
-    let document = "docs/operations.md";
+    let document = "docs/reference/server.md";
     let find_file = |path: &str| tree.files.iter().find(|file| file.path == path);
     let Some(operations) = find_file(document) else {
         return;
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn an_undocumented_exit_code_is_reported() {
         let tree = Tree::from_files(&[
-            ("docs/operations.md", "\n| 0 | stopped |\n"),
+            ("docs/reference/server.md", "\n| 0 | stopped |\n"),
             (
                 "crates/cli/src/exit.rs",
                 "enum Exit {\n    Done = 0,\n    Disk = 74,\n}\n",
@@ -119,12 +119,12 @@ mod tests {
     #[test]
     fn links_are_resolved_relative_to_their_document() {
         assert_eq!(
-            resolve("docs/adr/0001-rows.md", "../ARCHITECTURE.md"),
+            resolve("docs/internals/adr/0001-rows.md", "../../ARCHITECTURE.md"),
             "docs/ARCHITECTURE.md"
         );
         assert_eq!(
-            resolve("README.md", "docs/operations.md"),
-            "docs/operations.md"
+            resolve("README.md", "docs/reference/server.md"),
+            "docs/reference/server.md"
         );
         let found: Vec<_> =
             links("see [a](docs/a.md#part), [b](https://example.org) and [c](#here)").collect();
