@@ -112,10 +112,10 @@ def check_monitoring():
     for expression in asked:
         rule = {"groups": [{"name": "panel", "rules": [{"record": "panel", "expr": expression.replace("$__rate_interval", "5m")}]}]}
         run("promtool", "check", "rules", "/dev/stdin", stdin=json.dumps(rule))
-    described = (DEPLOY.parent / "docs/reference/server.md").read_text()
+    described = (DEPLOY.parent / "docs/reference/metrics.md").read_text()
     for metric in sorted(set(re.findall(r"\btrellis_\w+", rules.read_text() + " ".join(asked)))):
         if f"`{re.sub('_(total|bucket)$', '', metric)}`" not in described:
-            problem(f"the metric {metric} is asked for, and docs/reference/server.md does not know it")
+            problem(f"the metric {metric} is asked for, and docs/reference/metrics.md does not know it")
     for group in yaml.safe_load(rules.read_text())["groups"]:
         for rule in group["rules"]:
             page = rule["annotations"]["runbook_url"]

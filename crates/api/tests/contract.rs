@@ -111,7 +111,7 @@ fn the_manual_and_the_dashboard_have_every_setting() {
 
 #[test]
 fn every_mutating_route_takes_an_idempotency_key_or_is_a_documented_exception() {
-    let (keyed, exceptions) = include_str!("../../../docs/guides/ordering.md")
+    let (keyed, exceptions) = include_str!("../../../docs/guides/deduplication.md")
         .split_once("ignore the key:")
         .expect("two tables");
     let document = openapi();
@@ -124,7 +124,7 @@ fn every_mutating_route_takes_an_idempotency_key_or_is_a_documented_exception() 
         assert_eq!(
             (keyed.contains(&id), exceptions.contains(&id)),
             (takes_key, !takes_key),
-            "{id} in docs/guides/ordering.md"
+            "{id} in docs/guides/deduplication.md"
         );
     }
 }

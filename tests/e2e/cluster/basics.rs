@@ -102,7 +102,7 @@ fn accessible_to_others(path: &Path) -> Vec<PathBuf> {
 fn every_metric_is_documented() {
     let cluster = Cluster::builder().start().expect("a cluster");
     let metrics = get(cluster.admin_address(0), "/metrics").expect("metrics");
-    let document = repository_path("docs/reference/server.md");
+    let document = repository_path("docs/reference/metrics.md");
     let document = fs::read_to_string(document).expect("the document");
     let names = metrics
         .lines()
@@ -113,7 +113,7 @@ fn every_metric_is_documented() {
     assert!(metrics.contains("# HELP "), "{metrics}");
     assert!(
         missing.is_empty(),
-        "docs/reference/server.md does not explain {missing:#?}"
+        "docs/reference/metrics.md does not explain {missing:#?}"
     );
 }
 

@@ -187,11 +187,15 @@ fn ordering_guide(shell: &Shell) {
     let pulled = shell.run(&page.next("--per-key-ordered"));
     assert_eq!(pulled.matches("\"created\"").count(), 2, "{pulled}");
     assert!(!pulled.contains("\"paid\""), "{pulled}");
+    page.finish();
 
+    let mut page = Page::read("docs/guides/deduplication.md");
     let send = page.next("\"dedup\"");
     assert!(!shell.run(&send).contains("\"duplicate\""));
     assert_contains(&shell.run(&send), "\"duplicate\"");
+    page.finish();
 
+    let mut page = Page::read("docs/guides/labels-and-tracing.md");
     let listed = shell.run(&page.next("--label"));
     assert_contains(&listed, "refund");
     assert!(!listed.contains("invoice"), "{listed}");
@@ -218,7 +222,9 @@ fn webhook_guide(shell: &Shell, receiver: &Receiver) {
     let verifier = Webhook::new(secret).expect("a valid secret");
     let verified = verifier.verify(&delivery.body, &headers);
     verified.expect("the printed secret verifies the request");
+    page.finish();
 
+    let mut page = Page::read("docs/guides/schedules.md");
     shell.run(&page.next("schedules create daily"));
     shell.run("trellis schedules run daily");
     let pulled = shell.run("trellis queues pull reports --wait 30");

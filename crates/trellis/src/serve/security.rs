@@ -124,7 +124,7 @@ pub(super) fn warn_if_admin_is_open(settings: &Settings) {
         && !settings.admin_listen.ip().is_loopback()
     {
         tracing::warn!(
-            "anyone who can reach {} can change this cluster: see admin_auth in docs/operations/tls.md",
+            "anyone who can reach {} can change this cluster: see admin_auth in docs/operations/authentication.md",
             settings.admin_listen
         );
     }

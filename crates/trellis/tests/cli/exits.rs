@@ -1,5 +1,5 @@
 //! Tests how the binary exits: the code and message for each cause, and the handling of signals, for both `serve` and
-//! `local`. `docs/reference/server.md` lists the exit codes.
+//! `local`. `docs/reference/signals-and-exit-codes.md` lists the exit codes.
 
 use std::{
     fs,

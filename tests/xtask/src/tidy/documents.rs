@@ -13,7 +13,7 @@ const REQUIRED_DOCUMENTS: &[&str] = &[
     "docs/ARCHITECTURE.md",
     "docs/reference/beanstalkd-compatibility.md",
     "docs/internals/design.md",
-    "docs/reference/server.md",
+    "docs/reference/signals-and-exit-codes.md",
     "docs/internals/beanstalkd-protocol.md",
     "docs/internals/adr/0000-template.md",
     // Pointers to moved pages. The messages and deployment files of release 0.2.0 name these paths.
@@ -53,10 +53,10 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Checks that `docs/reference/server.md` has a table row for each exit code of the CLI. The settings reference is generated,
+/// Checks that `docs/reference/signals-and-exit-codes.md` has a table row for each exit code of the CLI. The settings reference is generated,
 /// so it needs no such check.
 fn check_exit_codes(tree: &Tree, findings: &mut Vec<Finding>) {
-    let document = "docs/reference/server.md";
+    let document = "docs/reference/signals-and-exit-codes.md";
     let find_file = |path: &str| tree.files.iter().find(|file| file.path == path);
     let Some(operations) = find_file(document) else {
         return;
@@ -112,7 +112,10 @@ mod tests {
     #[test]
     fn an_undocumented_exit_code_is_reported() {
         let tree = Tree::from_files(&[
-            ("docs/reference/server.md", "\n| 0 | stopped |\n"),
+            (
+                "docs/reference/signals-and-exit-codes.md",
+                "\n| 0 | stopped |\n",
+            ),
             (
                 "crates/cli/src/exit.rs",
                 "enum Exit {\n    Done = 0,\n    Disk = 74,\n}\n",
@@ -131,8 +134,8 @@ mod tests {
             "docs/ARCHITECTURE.md"
         );
         assert_eq!(
-            resolve("README.md", "docs/reference/server.md"),
-            "docs/reference/server.md"
+            resolve("README.md", "docs/reference/signals-and-exit-codes.md"),
+            "docs/reference/signals-and-exit-codes.md"
         );
         let found: Vec<_> =
             links("see [a](docs/a.md#part), [b](https://example.org) and [c](#here)").collect();
