@@ -1,0 +1,187 @@
+//! Runs the README and the guides in reading order against one cluster.
+
+use std::process::Command;
+
+use http::{HeaderMap, HeaderName};
+use standardwebhooks::Webhook;
+use trellis_testkit::{
+    receiver::{Reaction, Receiver},
+    repository_path, wait_until,
+};
+
+use super::{
+    assert_contains, in_namespace,
+    page::{Block, Page},
+    shell::{Process, Shell},
+};
+
+/// The webhook URL in the guides. Replacing it with a loopback URL is the only change made to an example.
+const EXAMPLE_URL: &str = "https://example.com/in";
+
+#[test]
+fn documented_examples_work_in_order() {
+    let test = "guides::documented_examples_work_in_order";
+    in_namespace(test, download_go_modules, |shell| {
+        let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
+        let _cluster = readme(shell);
+        queue_guide(shell, &receiver);
+        worker_guide(shell);
+        ordering_guide(shell);
+        webhook_guide(shell, &receiver);
+    });
+}
+
+/// Go cannot fetch the client library from inside the namespace. This does nothing if it is cached.
+fn download_go_modules() {
+    let download = Command::new("go")
+        .args(["mod", "download"])
+        .current_dir(repository_path("tests/clients/go"))
+        .status();
+    assert!(download.expect("Go is installed").success());
+}
+
+/// Returns the cluster, which the guides continue to use.
+fn readme(shell: &Shell) -> Process {
+    let mut page = Page::read("README.md");
+    page.next("any node"); // The diagram.
+    // `make run` builds the binary and then executes `trellis local`.
+    page.next("make run");
+    let cluster = shell.spawn("cluster", "TRELLIS_PUSH_ALLOW=127.0.0.1/32 trellis local");
+    cluster.wait_for_output("cluster ready");
+
+    page.run(shell, "put 0 0 60 5");
+    shell.run("killed=$(cat trellis-data/node-0/pid)");
+    page.run(shell, "kill -9");
+    let restarted = r#"test "$(cat trellis-data/node-0/pid)" != "$killed"; trellis health"#;
+    wait_until("the node to restart", || shell.try_run(restarted));
+
+    page.run(shell, "queues set emails");
+    let settings = &shell.queue("emails")["settings"];
+    assert_eq!(settings["dead_letter_queue"], "failed");
+    page.finish();
+    cluster
+}
+
+fn queue_guide(shell: &Shell, receiver: &Receiver) {
+    let mut page = Page::read("docs/guides/managed-queues.md");
+    shell.run(&page.next("queues pull emails"));
+    let delayed = shell.run(&page.next("queues fail emails"));
+    assert_contains(&delayed, "ann@example.com");
+
+    // The text asks the reader to pull and fail the message twice more.
+    for _ in 0..2 {
+        shell.run(
+            "trellis queues fail emails $(trellis queues pull emails --wait 30 | cut -d' ' -f1)",
+        );
+    }
+    assert_eq!(shell.queue("failed")["ready"], 1);
+    let dead_letters = shell.run(&page.next("queues redrive failed"));
+    assert_contains(&dead_letters, "ann@example.com");
+    assert_eq!(shell.queue("emails")["ready"], 1);
+
+    shell.run(&page.next("/settle"));
+    assert_eq!(shell.stats("emails")["totals"]["done"], 2);
+
+    let project = page.next("[[queues.consumers]]");
+    shell.write(
+        "project.toml",
+        &project.replace(EXAMPLE_URL, &receiver.url()),
+    );
+    shell.run(&page.next("trellis apply"));
+    assert_eq!(shell.queue("emails")["settings"]["max_retries"], 5);
+    assert_eq!(shell.queue("callbacks")["consumer"]["url"], receiver.url());
+    assert_eq!(shell.get("schedules/report")["queue"], "emails");
+    page.finish();
+}
+
+/// Every block of this guide is a worker that must print and acknowledge a message.
+fn worker_guide(shell: &Shell) {
+    let page = Page::read("docs/guides/workers.md");
+    assert!(!page.blocks.is_empty());
+    shell.write("send.sh", "#!/bin/sh\ncat\n");
+    shell.run(r#"chmod +x send.sh; cp "$TESTS"/clients/go/go.{mod,sum} ."#);
+    for Block { language, code } in &page.blocks {
+        println!("worker:\n{code}");
+        let command = match language.as_str() {
+            "sh" => code.as_str(),
+            "python" => {
+                shell.write("worker.py", code);
+                r#""$BUILD_CACHE/clients/python/bin/python" -u worker.py"#
+            }
+            "javascript" => {
+                shell.write("worker.js", code);
+                r#"NODE_PATH="$BUILD_CACHE/clients/javascript/node_modules" node worker.js"#
+            }
+            "go" => {
+                shell.write("worker.go", code);
+                shell.run("go build worker.go");
+                "./worker"
+            }
+            other => panic!("cannot run a worker in {other:?}"),
+        };
+        let completed = || shell.stats("emails")["totals"]["done"].as_u64();
+        let before = completed();
+        shell.run(r#"trellis queues send emails '{"to": "carol@example.com"}'"#);
+        let worker = shell.spawn("worker", command);
+        worker.wait_for_output("carol@example.com");
+        wait_until("an acknowledgement", || {
+            (completed() > before).then_some(()).ok_or(worker.output())
+        });
+        drop(worker);
+        // Otherwise the next message could go to the stopped worker's pending request.
+        wait_until("the worker to disconnect", || {
+            let queue = shell.queue("emails");
+            (queue["waiting"] == 0).then_some(()).ok_or(queue)
+        });
+    }
+}
+
+fn ordering_guide(shell: &Shell) {
+    let mut page = Page::read("docs/guides/ordering.md");
+    let pulled = shell.run(&page.next("--per-key-ordered"));
+    assert_eq!(pulled.matches("\"created\"").count(), 2, "{pulled}");
+    assert!(!pulled.contains("\"paid\""), "{pulled}");
+    page.finish();
+
+    let mut page = Page::read("docs/guides/deduplication.md");
+    let send = page.next("\"dedup\"");
+    assert!(!shell.run(&send).contains("\"duplicate\""));
+    assert_contains(&shell.run(&send), "\"duplicate\"");
+    page.finish();
+
+    let mut page = Page::read("docs/guides/labels-and-tracing.md");
+    let listed = shell.run(&page.next("--label"));
+    assert_contains(&listed, "refund");
+    assert!(!listed.contains("invoice"), "{listed}");
+    page.finish();
+}
+
+fn webhook_guide(shell: &Shell, receiver: &Receiver) {
+    let mut page = Page::read("docs/guides/webhooks.md");
+    let setup = page.next("webhooks set hooks");
+    let output = shell.run(&setup.replace(EXAMPLE_URL, &receiver.url()));
+    let secret = output
+        .split_whitespace()
+        .find(|word| word.starts_with("whsec_"));
+    let secret = secret.unwrap_or_else(|| panic!("no secret in {output}"));
+    let delivery = wait_until("a webhook request", || {
+        receiver.deliveries().pop().ok_or("no request")
+    });
+    assert_eq!(delivery.body, br#"{"order": 17}"#);
+    let mut headers = HeaderMap::new();
+    for (name, value) in &delivery.headers {
+        let name: HeaderName = name.parse().expect("a header name");
+        headers.insert(name, value.parse().expect("a header value"));
+    }
+    let verifier = Webhook::new(secret).expect("a valid secret");
+    let verified = verifier.verify(&delivery.body, &headers);
+    verified.expect("the printed secret verifies the request");
+    page.finish();
+
+    let mut page = Page::read("docs/guides/schedules.md");
+    shell.run(&page.next("schedules create daily"));
+    shell.run("trellis schedules run daily");
+    let pulled = shell.run("trellis queues pull reports --wait 30");
+    assert_contains(&pulled, "daily");
+    page.finish();
+}

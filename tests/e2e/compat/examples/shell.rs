@@ -1,0 +1,133 @@
+//! Runs examples as a reader would.
+
+use std::{
+    fs::{self, File},
+    os::unix::{fs::symlink, process::CommandExt as _},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    thread,
+};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::Value;
+use trellis_testkit::{
+    process::{clean_command, trellis_binary},
+    repository_path, wait_until,
+};
+
+/// Runs before each script. `cache.sh` locates the client libraries.
+const PROFILE: &str = r#". "$TESTS/scripts/cache.sh"
+export PATH="$PWD:$PATH" CURL_HOME="$PWD" no_proxy=127.0.0.1
+. ./variables"#;
+
+/// Saves only lowercase names and `TRELLIS_API`, because some of Bash's own variables are read-only.
+const SAVE_VARIABLES: &str =
+    "declare -p $(compgen -v | grep -E '^([[:lower:]]|TRELLIS_API$)') >variables";
+
+/// The reader's terminal: a working directory with `trellis` on the path, and variables that persist between blocks.
+pub(super) struct Shell {
+    directory: PathBuf,
+}
+
+impl Shell {
+    pub(super) fn new(directory: PathBuf) -> Self {
+        let shell = Self { directory };
+        let binary = trellis_binary().and_then(fs::canonicalize);
+        let link = shell.directory.join("trellis");
+        symlink(binary.expect("the binary was built"), link).expect("a symbolic link");
+        // By default, curl exits with 0 after an HTTP error.
+        shell.write(".curlrc", "fail-with-body\n");
+        shell.write("variables", "");
+        shell
+    }
+
+    pub(super) fn write(&self, name: &str, content: &str) {
+        fs::write(self.directory.join(name), content).expect(name);
+    }
+
+    fn command(&self, script: &str) -> Command {
+        let mut command = clean_command(Path::new("bash"));
+        command
+            .args(["-e", "-o", "pipefail", "-c"])
+            .arg(format!("{PROFILE}\n{script}"))
+            .env("TESTS", repository_path("tests"))
+            .current_dir(&self.directory)
+            .stdin(Stdio::null());
+        command
+    }
+
+    /// Returns the script's standard output, or all of its output if a command fails.
+    pub(super) fn try_run(&self, script: &str) -> Result<String, String> {
+        let mut command = self.command(&format!("{script}\n{SAVE_VARIABLES}"));
+        let output = command.output().expect("bash runs");
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        if output.status.success() {
+            Ok(stdout)
+        } else {
+            Err(stdout + &String::from_utf8_lossy(&output.stderr))
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn run(&self, script: &str) -> String {
+        match self.try_run(script) {
+            Ok(stdout) => stdout,
+            Err(output) => panic!("this script failed:\n{script}\n{output}"),
+        }
+    }
+
+    pub(super) fn spawn(&self, name: &str, script: &str) -> Process {
+        let log = self.directory.join(format!("{name}.log"));
+        let file = File::create(&log).expect("a log file");
+        let child = self
+            .command(script)
+            .stderr(file.try_clone().expect("a log file"))
+            .stdout(file)
+            .process_group(0)
+            .spawn()
+            .expect("bash runs");
+        Process { child, log }
+    }
+
+    pub(super) fn get(&self, path: &str) -> Value {
+        let body = self.run(&format!("curl http://127.0.0.1:11303/v1/{path}"));
+        serde_json::from_str(&body).expect("a JSON response")
+    }
+
+    pub(super) fn queue(&self, name: &str) -> Value {
+        self.get(&format!("queues/{name}"))
+    }
+
+    pub(super) fn stats(&self, name: &str) -> Value {
+        self.get(&format!("queues/{name}/stats"))
+    }
+}
+
+/// A background script. Dropping it kills its process group.
+pub(super) struct Process {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Process {
+    pub(super) fn output(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    pub(super) fn wait_for_output(&self, expected: &str) {
+        wait_until(&format!("output {expected:?}"), || {
+            let output = self.output();
+            output.contains(expected).then_some(()).ok_or(output)
+        });
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("{}:\n{}", self.log.display(), self.output());
+        }
+        let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+        let _ = self.child.wait();
+    }
+}
