@@ -165,7 +165,7 @@ routes! {
         200 (body = Preview)
     }
 
-    /// Import messages with their history
+    /// Import messages with their attempts and state
     ///
     /// Appends up to 100 messages with up to 512 KiB of bodies, or one of up to 2.5 MiB.
     /// The queue's limits apply, and each message has its own

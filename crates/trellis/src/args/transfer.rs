@@ -34,7 +34,7 @@ pub(crate) struct ImportArgs {
     pub api: Option<String>,
     #[command(flatten)]
     pub credentials: Credentials,
-    /// Import the messages of managed queues as plain jobs, without settings, keys, labels or history.
+    /// Import the messages of managed queues as plain jobs, without settings, keys, labels or attempt counts.
     #[arg(long, conflicts_with_all = ["from", "binlog", "api"])]
     pub jobs_only: bool,
     /// Write a new backup for `trellis restore` instead of importing into a server. Preserves job IDs, ages and

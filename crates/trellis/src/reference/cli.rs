@@ -7,14 +7,27 @@ use crate::args::help::{self, GROUPS};
 
 const INTRODUCTION: &str = "# Command-line reference
 
-`trellis COMMAND --help` prints the same information. Commands with `--api` use the [HTTP API](http-api.md), and commands with `--addr`
-use the admin port. The [settings reference](settings.md) lists the keys for `--set` and `--config`.
+`trellis COMMAND --help` prints the same information. The [settings reference](settings.md) lists the keys for `--set` and `--config`.
 
 ";
+
+/// The options that nearly every client command has, with one command to take each description from.
+const CONNECTION_OPTIONS: [(&str, [&str; 2]); 4] = [
+    ("api", ["queues", "list"]),
+    ("addr", ["member", "list"]),
+    ("token-file", ["queues", "list"]),
+    ("ca", ["queues", "list"]),
+];
+
+const CONNECTION_HEADING: &str = "Connection options";
+
+/// A table row: an argument and its description.
+type Row = [String; 2];
 
 pub(super) fn page() -> String {
     let mut root = help::command();
     root.build();
+    let shared = connection_rows(&root);
     let (mut rows, mut sections) = (Vec::new(), String::new());
     for (task, names) in GROUPS {
         for name in *names {
@@ -25,14 +38,30 @@ pub(super) fn page() -> String {
                 link(&format!("`{name}`"), &path),
                 command.get_about().expect(name).to_string(),
             ]);
-            sections += &section(command, &path, "##");
+            sections += &section(command, &path, "##", &shared);
         }
     }
     let overview = table(["Task", "Command", "Description"], &rows);
-    format!("{INTRODUCTION}{overview}{sections}")
+    let connection = table(["Argument", "Description"], &shared);
+    format!(
+        "{INTRODUCTION}{overview}## {CONNECTION_HEADING}\n\n\
+         Commands with `--api` use the [HTTP API](http-api.md), and commands with `--addr` use the admin port.\n\n\
+         {connection}{sections}"
+    )
 }
 
-fn section(command: &Command, path: &str, level: &str) -> String {
+fn connection_rows(root: &Command) -> [Row; 4] {
+    CONNECTION_OPTIONS.map(|(option, [parent, child])| {
+        let parent = root.find_subcommand(parent).expect(parent);
+        let mut arguments = parent.find_subcommand(child).expect(child).get_arguments();
+        row(arguments
+            .find(|arg| arg.get_long() == Some(option))
+            .expect(option))
+    })
+}
+
+/// Documents a command and its subcommands. An argument that equals one of the `shared` rows is only named.
+fn section(command: &Command, path: &str, level: &str, shared: &[Row]) -> String {
     let about = command.get_long_about().or(command.get_about());
     let about = sentence(&one_line(&about.expect(path).to_string()));
     let mut text = format!("{level} {path}\n\n{about}\n\n");
@@ -41,7 +70,12 @@ fn section(command: &Command, path: &str, level: &str) -> String {
             .get_subcommands()
             .filter(|child| !child.is_hide_set() && child.get_name() != "help");
         for child in children {
-            text += &section(child, &format!("{path} {}", child.get_name()), "###");
+            text += &section(
+                child,
+                &format!("{path} {}", child.get_name()),
+                "###",
+                shared,
+            );
         }
         return text;
     }
@@ -52,8 +86,14 @@ fn section(command: &Command, path: &str, level: &str) -> String {
         .filter(|arg| !arg.is_hide_set() && !matches!(arg.get_action(), ArgAction::Help))
         .collect();
     arguments.sort_by_key(|arg| !arg.is_positional());
-    let rows: Vec<_> = arguments.into_iter().map(row).collect();
+    let rows = arguments.into_iter().map(row);
+    let (connection, rows): (Vec<_>, Vec<_>) = rows.partition(|row| shared.contains(row));
     text += &table(["Argument", "Description"], &rows);
+    if !connection.is_empty() {
+        let names: Vec<_> = connection.into_iter().map(|[name, _]| name).collect();
+        let heading = link(CONNECTION_HEADING, CONNECTION_HEADING);
+        text += &format!("{heading}: {}.\n\n", names.join(", "));
+    }
     let examples = help::examples(path);
     if !examples.is_empty() {
         text += &format!("```sh\n{}\n```\n\n", examples.join("\n"));
@@ -61,7 +101,7 @@ fn section(command: &Command, path: &str, level: &str) -> String {
     text
 }
 
-fn row(arg: &Arg) -> [String; 2] {
+fn row(arg: &Arg) -> Row {
     let name = match (arg.get_short(), arg.get_long()) {
         (Some(short), Some(_)) => format!("`-{short}`, `{arg}`"),
         _ => format!("`{arg}`"),
