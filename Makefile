@@ -71,7 +71,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   disks            Run nodes on faulty disks; 15 minutes, needs root (DISKS="power-cut slow-follower" SEED=$(SEED) CUTS=10)
   seeded-bugs      Verify that the tests detect deliberate bugs, the patches in tests/mutations (BUGS=name,name;
                    SUITES=name,name runs these suites instead of each bug's test)
-  fault-report     Regenerate docs/internals/fault-report.md from the results of these tests
+  fault-report     Write the results of these tests to OUT/fault-report.md, and their totals to docs/internals/fault-report.md
   fuzz             Fuzz the protocol decoders (needs cargo-fuzz and a nightly compiler)
 
 Benchmarks (BENCH="..." passes further arguments)
@@ -266,7 +266,8 @@ chaos:
 # All suites write their results to the same directory.
 fault-report:
 	@$(call driver,trellis-chaos)
-	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/fast/trellis-chaos" report --results "$$BUILD_CACHE/results" --out docs/internals/fault-report.md
+	@. tests/scripts/cache.sh; mkdir -p "$(OUT)"; "$$CARGO_TARGET_DIR/fast/trellis-chaos" report --results "$$BUILD_CACHE/results" \
+		--out "$(OUT)/fault-report.md" --page docs/internals/fault-report.md
 
 # Explores small configurations exhaustively and larger ones randomly, then removes each protocol rule in turn.
 model:

@@ -22,6 +22,13 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       # Root is needed for the suites that inject network and disk faults.
       - run: sudo env "PATH=$PATH" "BUILD_CACHE=$RUNNER_TEMP/trellis" CI=true make nightly
+      - if: ${{ !cancelled() }}
+        run: sudo env "PATH=$PATH" "BUILD_CACHE=$RUNNER_TEMP/trellis" make fault-report
+      - if: ${{ !cancelled() }}
+        uses: actions/upload-artifact@v4
+        with:
+          name: fault-report
+          path: dist/fault-report.md
 
   fuzz:
     runs-on: ubuntu-24.04

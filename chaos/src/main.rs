@@ -42,9 +42,12 @@ enum CliCommand {
         /// Directory that contains the result files (`*.jsonl`).
         #[arg(long)]
         results: PathBuf,
-        /// Path of the report.
+        /// Path of the full report.
         #[arg(long)]
         out: PathBuf,
+        /// Markdown page whose section "Results" is replaced with the totals.
+        #[arg(long)]
+        page: Option<PathBuf>,
     },
     /// List the scenarios and nemeses.
     List,
@@ -122,8 +125,8 @@ fn main() -> ExitCode {
 
 fn run(command: CliCommand) -> Result<bool> {
     match command {
-        CliCommand::Report { results, out } => {
-            report::write(&results, &out)?;
+        CliCommand::Report { results, out, page } => {
+            report::write(&results, &out, page.as_deref())?;
             println!("{}", out.display());
             Ok(true)
         }

@@ -3,6 +3,7 @@
 mod faults;
 mod results;
 mod sections;
+mod summary;
 
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::Path};
 
@@ -12,10 +13,14 @@ use crate::result::{RunResult, RunVerdict};
 use faults::FAULTS;
 use results::{Results, SeededBugResult, SimResult};
 
-/// Reads all result files in the directory `results` and writes the report to `report_path`.
-pub fn write(results: &Path, report_path: &Path) -> Result<()> {
+/// Reads all result files in the directory `results`, writes the full report to `report_path`, and updates the totals
+/// in the manual's `page`.
+pub fn write(results: &Path, report_path: &Path, page: Option<&Path>) -> Result<()> {
     let results = Results::read(results)?;
     fs::write(report_path, render(&results)?)?;
+    if let Some(page) = page {
+        fs::write(page, summary::update(&fs::read_to_string(page)?, &results)?)?;
+    }
     Ok(())
 }
 
@@ -46,54 +51,11 @@ fn render(results: &Results) -> Result<String> {
     Ok(out)
 }
 
-/// Writes the totals of each suite, and the versions and seeds that were tested.
+/// Writes the totals, and the versions and seeds that were tested.
 fn write_runs(out: &mut String, results: &Results) -> Result<()> {
-    let chaos = &results.chaos;
-    write!(
-        out,
-        "## Runs\n\n\
-         | suite | runs | passed | failed | inconclusive | acknowledged | unknown |\n\
-         | --- | --- | --- | --- | --- | --- | --- |\n"
-    )?;
-    let count = |verdict| chaos.iter().filter(|run| run.verdict == verdict).count();
-    writeln!(
-        out,
-        "| chaos: real processes, networks and disks | {} | {} | {} | {} | {} | {} |",
-        chaos.len(),
-        count(RunVerdict::Passed),
-        count(RunVerdict::Failed),
-        count(RunVerdict::Inconclusive),
-        chaos.iter().map(|run| run.acknowledged).sum::<u64>(),
-        chaos.iter().map(|run| run.unknown).sum::<u64>(),
-    )?;
-    let sims = &results.sims;
-    let passed = sims.iter().filter(|run| run.passed).count();
-    writeln!(
-        out,
-        "| simulation: whole nodes, network and disk simulated | {} | {passed} | {} | {} | {} | {} |",
-        sims.len(),
-        sims.iter()
-            .filter(|run| !run.passed && !run.inconclusive)
-            .count(),
-        sims.iter().filter(|run| run.inconclusive).count(),
-        sims.iter().map(|run| run.acknowledged).sum::<u64>(),
-        sims.iter().map(|run| run.unknown).sum::<u64>(),
-    )?;
-    let disks = &results.disks;
-    let count = |verdict| {
-        let matching = disks.iter().filter(|run| run.verdict == verdict);
-        matching.count()
-    };
-    writeln!(
-        out,
-        "| disk tests: real processes on disks that fail on command | {} | {} | {} | {} | {} | {} |",
-        disks.len(),
-        count(RunVerdict::Passed),
-        count(RunVerdict::Failed),
-        count(RunVerdict::Inconclusive),
-        disks.iter().map(|run| run.acknowledged).sum::<u64>(),
-        disks.iter().map(|run| run.unknown).sum::<u64>(),
-    )?;
+    let (chaos, sims) = (&results.chaos, &results.sims);
+    write!(out, "## Runs\n\n")?;
+    summary::write_totals(out, results)?;
     let passed: Vec<&RunResult> = chaos
         .iter()
         .filter(|run| run.verdict == RunVerdict::Passed)

@@ -42,7 +42,7 @@ pub(super) fn write_managed_queues(out: &mut String, results: &Results) -> Resul
     }
     writeln!(
         out,
-        "The [managed workload](testing.md#managed-queues) runs during the faults above. The checker verifies:\n"
+        "The managed workload runs during the faults above. The checker verifies:\n"
     )?;
     write_invariants(out, &Invariant::MANAGED)?;
     writeln!(
@@ -70,7 +70,7 @@ pub(super) fn write_groups(out: &mut String, results: &Results) -> Result<()> {
     }
     writeln!(
         out,
-        "These chaos runs had two [groups](../operations/sharding.md) (shards) of three nodes. The checker also verifies:\n"
+        "These chaos runs had two groups (shards) of three nodes. The checker also verifies:\n"
     )?;
     write_invariants(out, &Invariant::SHARDED)?;
     writeln!(
