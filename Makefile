@@ -25,7 +25,7 @@ SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 # $(call driver,NAME) builds a program that runs a long suite. Building it together with the server would change the server's features.
 driver = $(CARGO) build --profile fast --package $(1) --bin $(1)
 
-.PHONY: help run test test-compat test-upgrade test-faults nightly check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check api-check memory-check sqs-check bench-sqs
+.PHONY: help run test test-compat test-upgrade test-faults nightly check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check sqs-check bench-sqs
 
 define HELP
 Build and run
@@ -59,6 +59,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
   app-check        Run Laravel, Symfony and other workers behind HAProxy through restarts, crashes and a freeze; 4 minutes
+  recipe-check     Follow the pages of docs/recipes, and kill nodes under their workers; 2 minutes, needs root
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
@@ -112,7 +113,7 @@ TOOLS_main = test
 TOOLS_compat = clients
 TOOLS_upgrade = test
 TOOLS_faults = faults
-TOOLS_nightly = clients
+TOOLS_nightly = recipes
 
 test:
 	@$(INSTALL) nextest $(foreach tier,$(TIERS),$(TOOLS_$(tier)))
@@ -186,6 +187,10 @@ compose-check:
 app-check:
 	@$(INSTALL) clients
 	@$(CARGO) test --package trellis-tests --test e2e -- --nocapture --test-threads 1 compat::applications::full::
+
+recipe-check:
+	@$(INSTALL) recipes
+	@$(CARGO) test --package trellis-tests --test e2e -- --test-threads 1 compat::examples::recipes::
 
 api-check:
 	@$(INSTALL) build sqs

@@ -41,9 +41,7 @@ build_javascript() {
 
 build_go() {
     (cd "$here/go" && go build -o "$cache/go/go-beanstalk" . && go build -o "$cache/go/hanging" ./hanging &&
-        go vet ./worker && go build -o "$cache/go/worker" ./worker) || return
-    # The manual's examples use these packages, and compiling them would count against the test's time.
-    go build net/http encoding/json
+        go vet ./worker && go build -o "$cache/go/worker" ./worker)
 }
 
 build_java() {
@@ -52,11 +50,11 @@ build_java() {
 
 # PHP and Ruby have nothing to build, so they are only checked.
 build_scripts() {
-    for file in "$here"/php/*.php "$here"/php/laravel/*.php; do php -l "$file" || return; done
+    for file in "$here"/php/*.php "$here"/php/*/*.php; do php -l "$file" || return; done
     ruby -w -c "$here/ruby/worker.rb"
 }
 
-build scripts "$here"/php/*.php "$here"/php/laravel/*.php "$here/ruby/worker.rb"
+build scripts "$here"/php/*.php "$here"/php/*/*.php "$here/ruby/worker.rb"
 build python "$here/python/requirements.txt" "$here/python/requirements-exporter.txt"
 build javascript "$here/javascript/package.json"
 build go "$here"/go/*.* "$here"/go/hanging/* "$here"/go/worker/*

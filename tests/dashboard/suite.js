@@ -197,7 +197,7 @@ browserTest('dead letters count for their source, and one cause is retried in th
   assert.equal(await host.locator('[data-label=ready]').textContent(), '0');
   await page.locator('[data-label=dead]').getByRole('link', { name: '21' }).click();
   const causes = page.getByRole('region', { name: 'Causes' }).getByRole('listitem');
-  await causes.filter({ hasText: 'card # declined' }).getByRole('button', { name: 'Retry group' }).click();
+  await causes.filter({ hasText: 'card # declined' }).getByRole('button', { name: 'Retry these' }).click();
   await button('Retry 14 messages').click();
   await button('Close').click();
   await causes.filter({ hasText: 'card # declined' }).waitFor({ state: 'detached' });

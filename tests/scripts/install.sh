@@ -9,6 +9,7 @@
 #   test       build, curl, beanstalkd and HAProxy
 #   faults     test, and the tools that inject network, clock and disk faults
 #   clients    test, sqs, dashboard, nginx, the client libraries of six languages, and a browser
+#   recipes    clients, and the Symfony packages that its recipe needs
 #   sqs        HAProxy and the Python packages of tests/sqs
 #   sqs-tools  sqs, npm and Maven, for the further clients of `make sqs-check`; fails without micromamba
 #   dashboard  Node.js and the npm packages that check the dashboard
@@ -57,6 +58,7 @@ expand() {
         nextest | test | package) expand build ;;
         faults) expand test ;;
         clients) expand test; expand sqs; expand dashboard ;;
+        recipes) expand clients ;;
         sqs-tools)
             has micromamba || die "the AWS CLI and Terraform come from conda-forge: put micromamba on the PATH"
             expand sqs
@@ -89,6 +91,9 @@ missing_packages() {
                 apt-cache show php-laravel-framework 2>/dev/null | grep -q '^Package:'; } || echo php-laravel-framework
             # Ubuntu's package only points to a snap, so another browser is as good (CHROMIUM says where it is).
             [ -n "${CHROMIUM:-}" ] || has google-chrome || missing_tools chromium=chromium
+            ;;
+        recipes)
+            for package in php-symfony-framework-bundle php-symfony-console php-symfony-yaml; do installed $package || echo $package; done
             ;;
         sqs) missing_python; missing_tools ip=iproute2 unshare=util-linux ;;
         sqs-tools) missing_tools node=nodejs npm=npm javac=default-jdk-headless mvn=maven ;;

@@ -120,7 +120,7 @@ fn record_fork(context: &ClusterContext, detail: &str) {
         .is_none_or(|(logged_at, _)| is_due(*logged_at))
     {
         let reason = format!(
-            "two clusters have the same jobs: {detail}; stop one of them, and see docs/errors/succeeded.md to move \
+            "two clusters have the same jobs: {detail}; stop one of them, and see docs/errors/replaced-cluster.md to move \
              the jobs that only it has"
         );
         error!(why = reason);

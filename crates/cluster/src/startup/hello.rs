@@ -154,7 +154,7 @@ pub enum HelloError {
     #[error(
         "cluster {old} has been replaced: {reported_by} now serves cluster {new}, which was restored from a backup or \
          recovered from one node; to join it, start this node with an empty data directory; to recover the jobs in \
-         this directory, see docs/errors/succeeded.md"
+         this directory, see docs/errors/replaced-cluster.md"
     )]
     ClusterReplaced {
         /// This node's cluster.

@@ -37,7 +37,7 @@ export function Causes({ name, act }) {
           <strong>${count(messages)}${data.at_least && '+'}</strong>
           <a href=${to(['queues', name, 'messages'], { state: 'dead', cause })} title=${example}>${cause}</a>
           <span class="buttons">
-            ${ACTIONS.map(([verb, text]) => html`<${Act} kind=${verb === 'delete' ? 'danger small' : 'small'} does=${() => act(verb, cause)}>${text} group<//>`)}
+            ${ACTIONS.map(([verb, text]) => html`<${Act} kind=${verb === 'delete' ? 'danger small' : 'small'} does=${() => act(verb, cause)}>${text} these<//>`)}
           </span>
         </li>`,
       )}

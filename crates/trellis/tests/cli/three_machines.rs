@@ -34,11 +34,14 @@ fn config_for_machine(index: usize, dir: &Path, port: u16) -> String {
         Some(("name", _)) => format!("name = \"trellis-{index}\""),
         Some(("data_dir", _)) => format!("data_dir = \"{}\"", dir.display()),
         Some(("initial_members", _)) | None => line.replace("=10.0.0.", "=127.0.0."),
-        Some(_) => line.replace("\"10.0.0.1", &own_address),
+        Some(_) => line
+            .replace("\"10.0.0.1", &own_address)
+            .replace("\"0.0.0.0", &own_address),
     });
     let text = lines.collect::<Vec<_>>().join("\n");
     text.replace(":11301", &format!(":{}", port + 1))
         .replace(":11302", &format!(":{}", port + 2))
+        .replace(":11303", &format!(":{}", port + 3))
 }
 
 fn exchange(machine: usize, port: u16, text: &str, expected: &str) {

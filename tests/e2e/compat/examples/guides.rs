@@ -1,12 +1,10 @@
-//! Runs the README and the guides in reading order against one cluster.
-
-use std::process::Command;
+//! Runs the README and the guides in reading order.
 
 use http::{HeaderMap, HeaderName};
 use standardwebhooks::Webhook;
 use trellis_testkit::{
     receiver::{Reaction, Receiver},
-    repository_path, wait_until,
+    wait_until,
 };
 
 use super::{
@@ -21,33 +19,38 @@ const EXAMPLE_URL: &str = "https://example.com/in";
 #[test]
 fn documented_examples_work_in_order() {
     let test = "guides::documented_examples_work_in_order";
-    in_namespace(test, download_go_modules, |shell| {
-        let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
-        let _cluster = readme(shell);
-        queue_guide(shell, &receiver);
-        worker_guide(shell);
-        ordering_guide(shell);
-        webhook_guide(shell, &receiver);
-    });
+    in_namespace(
+        test,
+        || (),
+        |shell| {
+            let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
+            readme(shell);
+            let cluster = new_cluster(shell);
+            queue_guide(shell, &receiver);
+            worker_guide(shell);
+            drop(cluster);
+            let _cluster = new_cluster(shell);
+            ordering_guide(shell);
+            webhook_guide(shell, &receiver);
+        },
+    );
 }
 
-/// Go cannot fetch the client library from inside the namespace. This does nothing if it is cached.
-fn download_go_modules() {
-    let download = Command::new("go")
-        .args(["mod", "download"])
-        .current_dir(repository_path("tests/clients/go"))
-        .status();
-    assert!(download.expect("Go is installed").success());
+/// Starts an empty cluster, so that message IDs are those that the guides show.
+fn new_cluster(shell: &Shell) -> Process {
+    let stopped = "if nc -z 127.0.0.1 11300 11310 11320; then exit 1; fi; rm -rf trellis-data";
+    wait_until("the previous cluster to stop", || shell.try_run(stopped));
+    let cluster = shell.spawn("cluster", "TRELLIS_PUSH_ALLOW=127.0.0.1/32 trellis local");
+    cluster.wait_for_output("cluster ready");
+    cluster
 }
 
-/// Returns the cluster, which the guides continue to use.
-fn readme(shell: &Shell) -> Process {
+fn readme(shell: &Shell) {
     let mut page = Page::read("README.md");
     page.next("any node"); // The diagram.
     // `make run` builds the binary and then executes `trellis local`.
     page.next("make run");
-    let cluster = shell.spawn("cluster", "TRELLIS_PUSH_ALLOW=127.0.0.1/32 trellis local");
-    cluster.wait_for_output("cluster ready");
+    let _cluster = new_cluster(shell);
 
     page.run(shell, "put 0 0 60 5");
     shell.run("killed=$(cat trellis-data/node-0/pid)");
@@ -59,28 +62,15 @@ fn readme(shell: &Shell) -> Process {
     let settings = &shell.queue("emails")["settings"];
     assert_eq!(settings["dead_letter_queue"], "failed");
     page.finish();
-    cluster
 }
 
 fn queue_guide(shell: &Shell, receiver: &Receiver) {
     let mut page = Page::read("docs/guides/managed-queues.md");
-    shell.run(&page.next("queues pull emails"));
-    let delayed = shell.run(&page.next("queues fail emails"));
-    assert_contains(&delayed, "ann@example.com");
-
-    // The text asks the reader to pull and fail the message twice more.
-    for _ in 0..2 {
-        shell.run(
-            "trellis queues fail emails $(trellis queues pull emails --wait 30 | cut -d' ' -f1)",
-        );
-    }
-    assert_eq!(shell.queue("failed")["ready"], 1);
-    let dead_letters = shell.run(&page.next("queues redrive failed"));
-    assert_contains(&dead_letters, "ann@example.com");
-    assert_eq!(shell.queue("emails")["ready"], 1);
-
-    shell.run(&page.next("/settle"));
-    assert_eq!(shell.stats("emails")["totals"]["done"], 2);
+    page.run(shell, "queues pull emails");
+    page.run(shell, "queues fail emails");
+    page.run(shell, "queues dead-letters emails");
+    page.run(shell, "queues redrive failed");
+    page.run(shell, "/settle");
 
     let project = page.next("[[queues.consumers]]");
     shell.write(
@@ -99,7 +89,7 @@ fn worker_guide(shell: &Shell) {
     let page = Page::read("docs/guides/workers.md");
     assert!(!page.blocks.is_empty());
     shell.write("send.sh", "#!/bin/sh\ncat\n");
-    shell.run(r#"chmod +x send.sh; cp "$TESTS"/clients/go/go.{mod,sum} ."#);
+    shell.run("chmod +x send.sh");
     for Block { language, code } in &page.blocks {
         println!("worker:\n{code}");
         let command = match language.as_str() {
@@ -111,11 +101,6 @@ fn worker_guide(shell: &Shell) {
             "javascript" => {
                 shell.write("worker.js", code);
                 r#"NODE_PATH="$BUILD_CACHE/clients/javascript/node_modules" node worker.js"#
-            }
-            "go" => {
-                shell.write("worker.go", code);
-                shell.run("go build worker.go");
-                "./worker"
             }
             other => panic!("cannot run a worker in {other:?}"),
         };
@@ -138,21 +123,15 @@ fn worker_guide(shell: &Shell) {
 
 fn ordering_guide(shell: &Shell) {
     let mut page = Page::read("docs/guides/ordering.md");
-    let pulled = shell.run(&page.next("--per-key-ordered"));
-    assert_eq!(pulled.matches("\"created\"").count(), 2, "{pulled}");
-    assert!(!pulled.contains("\"paid\""), "{pulled}");
+    page.run(shell, "--per-key-ordered");
     page.finish();
 
     let mut page = Page::read("docs/guides/deduplication.md");
-    let send = page.next("\"dedup\"");
-    assert!(!shell.run(&send).contains("\"duplicate\""));
-    assert_contains(&shell.run(&send), "\"duplicate\"");
+    page.run(shell, "\"dedup\"");
     page.finish();
 
     let mut page = Page::read("docs/guides/labels-and-tracing.md");
-    let listed = shell.run(&page.next("--label"));
-    assert_contains(&listed, "refund");
-    assert!(!listed.contains("invoice"), "{listed}");
+    page.run(shell, "--label");
     page.finish();
 }
 
@@ -179,7 +158,10 @@ fn webhook_guide(shell: &Shell, receiver: &Receiver) {
     page.finish();
 
     let mut page = Page::read("docs/guides/schedules.md");
-    shell.run(&page.next("schedules create daily"));
+    let created = shell.run(&format!("exec 2>&1\n{}", page.next("schedules create")));
+    // The dates depend on the current day.
+    assert_contains(&created, page.output().lines().next().expect("a heading"));
+    assert_eq!(created.matches("T09:30:00+").count(), 5, "{created}");
     shell.run("trellis schedules run daily");
     let pulled = shell.run("trellis queues pull reports --wait 30");
     assert_contains(&pulled, "daily");

@@ -1,15 +1,16 @@
-//! Runs the code blocks of the README and the guides, and compares the output that they show.
+//! Runs the code blocks of the README, the guides and the recipes, and compares the output that they show.
 //!
 //! The examples use the default ports, so each test re-executes itself in a network namespace that has only loopback.
 
 mod guides;
 mod page;
+mod recipes;
 mod shell;
 mod tutorial;
 
 use std::{env, process::Command};
 
-use trellis_testkit::process::temporary_dir;
+use trellis_testkit::{process::temporary_dir, repository_path};
 
 use self::shell::Shell;
 
@@ -41,6 +42,15 @@ fn in_namespace(test: &str, prepare: impl FnOnce(), body: impl FnOnce(&Shell)) {
     assert!(status.success(), "an example failed; see the output above");
     let done = directory.path().join("done");
     assert!(done.exists(), "the filter did not match this test's name");
+}
+
+/// Go cannot fetch the client library from inside the namespace. This does nothing if it is cached.
+fn download_go_modules() {
+    let download = Command::new("go")
+        .args(["mod", "download"])
+        .current_dir(repository_path("tests/clients/go"))
+        .status();
+    assert!(download.expect("Go is installed").success());
 }
 
 #[track_caller]

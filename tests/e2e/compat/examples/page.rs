@@ -15,6 +15,7 @@ pub(super) struct Block {
 /// A Markdown page and the fenced code blocks that have not run yet.
 pub(super) struct Page {
     path: &'static str,
+    text: String,
     pub(super) blocks: VecDeque<Block>,
 }
 
@@ -31,7 +32,7 @@ impl Page {
                 }
             })
             .collect();
-        Self { path, blocks }
+        Self { path, text, blocks }
     }
 
     /// Takes the next block, which must contain `expected`.
@@ -42,6 +43,13 @@ impl Page {
             Some(block) if block.code.contains(expected) => block.code,
             other => panic!("{path}: expected an example with {expected:?}, found {other:?}"),
         }
+    }
+
+    /// Saves the next block as the file `name`, which the page must mention.
+    #[track_caller]
+    pub(super) fn save(&mut self, shell: &Shell, name: &str) {
+        assert!(self.text.contains(&format!("`{name}`")), "no {name}");
+        shell.write(name, &self.next(""));
     }
 
     /// Takes the next block, which must show output.
@@ -87,7 +95,7 @@ impl Page {
 
     #[track_caller]
     pub(super) fn finish(self) {
-        let Self { path, blocks } = self;
+        let Self { path, blocks, .. } = self;
         assert!(blocks.is_empty(), "{path}: untested examples: {blocks:?}");
     }
 }

@@ -20,9 +20,8 @@ const PROFILE: &str = r#". "$TESTS/scripts/cache.sh"
 export PATH="$PWD:$PATH" CURL_HOME="$PWD" no_proxy=127.0.0.1
 . ./variables"#;
 
-/// Saves only lowercase names and `TRELLIS_API`, because some of Bash's own variables are read-only.
-const SAVE_VARIABLES: &str =
-    "declare -p $(compgen -v | grep -E '^([[:lower:]]|TRELLIS_API$)') >variables";
+/// Saves only lowercase names and those that examples export, because some of Bash's own variables are read-only.
+const SAVE_VARIABLES: &str = "declare -p $(compgen -v | grep -E '^([[:lower:]]|TRELLIS_API$|BEANSTALKD_|MESSENGER_)') >variables";
 
 /// The reader's terminal: a working directory with `trellis` on the path, and variables that persist between blocks.
 pub(super) struct Shell {
@@ -42,7 +41,9 @@ impl Shell {
     }
 
     pub(super) fn write(&self, name: &str, content: &str) {
-        fs::write(self.directory.join(name), content).expect(name);
+        let path = self.directory.join(name);
+        fs::create_dir_all(path.parent().expect(name)).expect(name);
+        fs::write(path, content).expect(name);
     }
 
     fn command(&self, script: &str) -> Command {

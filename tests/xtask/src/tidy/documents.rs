@@ -1,5 +1,5 @@
-//! Checks that the required documents exist, that relative links in Markdown files have a target, and that the exit
-//! codes are documented.
+//! Checks that the required documents exist, that relative links in Markdown files name an existing file and heading,
+//! and that the exit codes are documented.
 
 use super::{Finding, Tree};
 
@@ -17,6 +17,7 @@ const REQUIRED_DOCUMENTS: &[&str] = &[
     "docs/internals/beanstalkd-protocol.md",
     "docs/internals/adr/0000-template.md",
     // Pointers to moved pages. The messages and deployment files of release 0.2.0 name these paths.
+    "docs/errors/succeeded.md",
     "docs/kubernetes.md",
     "docs/kubernetes-recovery.md",
     "docs/kubernetes-security.md",
@@ -36,11 +37,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     for file in tree.with_suffix(".md") {
         for (number, line) in file.lines() {
             for target in links(line) {
-                let path = resolve(&file.path, target);
-                let dir = format!("{}/", path.trim_end_matches('/'));
-                if !tree.contains(&path)
-                    && !tree.files.iter().any(|other| other.path.starts_with(&dir))
-                {
+                if !exists(tree, &file.path, target) {
                     findings.push(Finding::new(
                         &file.path,
                         number,
@@ -51,6 +48,32 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Returns whether the target of a link in `document` exists, including the heading that it may name.
+fn exists(tree: &Tree, document: &str, target: &str) -> bool {
+    let (path, fragment) = target.split_once('#').unwrap_or((target, ""));
+    let path = match path {
+        "" => document.to_owned(),
+        path => resolve(document, path),
+    };
+    let page = tree.with_suffix(".md").find(|file| file.path == path);
+    if let Some(page) = page {
+        return fragment.is_empty() || has_anchor(&page.text, fragment);
+    }
+    let dir = format!("{path}/");
+    tree.contains(&path) || tree.files.iter().any(|file| file.path.starts_with(&dir))
+}
+
+/// Returns whether a page has an explicit anchor of this name, or a heading that GitHub gives it to.
+fn has_anchor(page: &str, name: &str) -> bool {
+    let prose = page.split("```").step_by(2).flat_map(str::lines);
+    let mut anchors = prose.filter(|line| line.starts_with('#')).map(|heading| {
+        let title = heading.trim_start_matches('#').trim().to_lowercase();
+        let title = title.replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "");
+        title.replace(' ', "-")
+    });
+    anchors.any(|anchor| anchor == name) || page.contains(&format!("<a id=\"{name}\">"))
 }
 
 /// Checks that `docs/reference/signals-and-exit-codes.md` has a table row for each exit code of the CLI. The settings reference is generated,
@@ -80,12 +103,11 @@ fn check_exit_codes(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Returns the local targets of the `[text](target)` links in a line, without their fragments.
+/// Returns the local targets of the `[text](target)` links in a line.
 fn links(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).filter_map(|rest| {
         let target = rest.split(')').next()?;
-        let path = target.split('#').next()?;
-        (!path.is_empty() && !path.contains("://") && !path.starts_with("mailto:")).then_some(path)
+        (!target.contains("://") && !target.starts_with("mailto:")).then_some(target)
     })
 }
 
@@ -139,6 +161,18 @@ mod tests {
         );
         let found: Vec<_> =
             links("see [a](docs/a.md#part), [b](https://example.org) and [c](#here)").collect();
-        assert_eq!(found, ["docs/a.md"]);
+        assert_eq!(found, ["docs/a.md#part", "#here"]);
+    }
+
+    #[test]
+    fn a_link_to_a_missing_heading_is_broken() {
+        let page = "# The `put` command, again\n```sh\n# comment\n```\n<a id=\"old\"></a>\n";
+        let tree = Tree::from_files(&[("docs/a.md", page)]);
+        for target in ["a.md", "a.md#the-put-command-again", "#old", "../docs/"] {
+            assert!(exists(&tree, "docs/a.md", target), "{target}");
+        }
+        for target in ["b.md", "a.md#put", "#comment"] {
+            assert!(!exists(&tree, "docs/a.md", target), "{target}");
+        }
     }
 }
