@@ -14,8 +14,8 @@ use crate::{
     },
 };
 
-/// The status fields by section, in the order that is most useful for troubleshooting. docs/troubleshooting.md explains
-/// most of them.
+/// The status fields by section, in the order that is most useful for troubleshooting.
+/// docs/operations/troubleshooting.md explains most of them.
 const STATUS_SECTIONS: [&[&str]; 4] = [
     &[
         "name",

@@ -1,4 +1,4 @@
-//! Starts a cluster from the example configuration in `docs/three-machines.md`, adapted to run on one machine.
+//! Starts a cluster from the example configuration in `docs/operations/three-machines.md`, adapted to run on one machine.
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the first code block of `language` in the page.
 fn example(language: &str) -> String {
-    let page = Path::new("../../docs/three-machines.md");
+    let page = Path::new("../../docs/operations/three-machines.md");
     let page = fs::read_to_string(page).expect("the page");
     let (_, block) = page
         .split_once(&format!("```{language}\n"))
@@ -34,11 +34,14 @@ fn config_for_machine(index: usize, dir: &Path, port: u16) -> String {
         Some(("name", _)) => format!("name = \"trellis-{index}\""),
         Some(("data_dir", _)) => format!("data_dir = \"{}\"", dir.display()),
         Some(("initial_members", _)) | None => line.replace("=10.0.0.", "=127.0.0."),
-        Some(_) => line.replace("\"10.0.0.1", &own_address),
+        Some(_) => line
+            .replace("\"10.0.0.1", &own_address)
+            .replace("\"0.0.0.0", &own_address),
     });
     let text = lines.collect::<Vec<_>>().join("\n");
     text.replace(":11301", &format!(":{}", port + 1))
         .replace(":11302", &format!(":{}", port + 2))
+        .replace(":11303", &format!(":{}", port + 3))
 }
 
 fn exchange(machine: usize, port: u16, text: &str, expected: &str) {
