@@ -30,7 +30,7 @@ use crate::plan::{Load, Plan};
 use crate::servers::{Launcher, Server, WorkDir, program_version};
 use crate::{disk, drive, machine, table};
 
-/// The loads for every peer by default. These are the loads that have a rate target.
+/// The loads for every peer by default.
 const DEFAULT_LOADS: &str = "put:256 cycle:256 put:1:1000";
 /// Further default loads, whose targets concern only Trellis. They run only with the first installed peer.
 const FIRST_PEER_LOADS: &str = "put:1 delivery:1";
@@ -52,7 +52,7 @@ pub(crate) struct PeersArgs {
     #[arg(long, default_value = "")]
     peers: String,
     /// Loads in the form mix:connections[:depth[:bytes]], such as `put:256` or `put:64:1:8192`. The default is the
-    /// loads that have a target.
+    /// loads with 256 connections and with pipelined puts.
     #[arg(long, default_value = "")]
     loads: String,
     /// Measure puts and cycles at each of these connection counts, instead of --loads.

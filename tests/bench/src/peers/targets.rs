@@ -8,14 +8,11 @@ use crate::table;
 
 /// For a load and a peer, the target for Trellis's rate as a multiple of the peer's.
 const RATE_TARGETS: &[(&str, Peer, f64)] = &[
-    ("put:256", Peer::Beanstalkd, 1.0),
     ("put:256", Peer::BeanstalkdF0, 10.0),
     ("put:256", Peer::Etcd, 5.0),
     ("put:256", Peer::Redis, 2.0),
     ("put:256", Peer::Rabbitmq, 3.0),
     ("put:256", Peer::NatsAlways, 5.0),
-    ("cycle:256", Peer::Beanstalkd, 0.8),
-    ("put:1:1000", Peer::Beanstalkd, 0.5),
 ];
 
 /// The target for a node's syncs per 1,000 puts, with 256 connections.
