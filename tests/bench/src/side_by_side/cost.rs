@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use serde::Serialize;
 
-use super::Report;
 use super::deployment::Deployment;
+use super::options::Report;
 use super::options::SideBySideArgs;
 use super::pairs::Pairs;
 use crate::drive::Protocol;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow};
 use serde::Serialize;
 
-use super::Report;
 use super::deployment::{Deployment, read_metric};
+use super::options::Report;
 use super::options::SideBySideArgs;
 use super::pairs::Pairs;
 use super::patterns::{BODY_BYTES, FrameworkClient, Pattern};

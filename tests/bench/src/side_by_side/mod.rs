@@ -10,11 +10,8 @@ mod patterns;
 mod scenarios;
 
 pub(crate) use self::options::SideBySideArgs;
-use self::options::Table;
+use self::options::{Report, Table};
 use crate::servers::WorkDir;
-
-/// The results for `--json`, by the name of a scenario or a table.
-type Report = serde_json::Map<String, serde_json::Value>;
 
 /// Measures and prints the selected tables. Returns false if an operation failed.
 pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {

@@ -7,6 +7,9 @@ use clap::{Args, ValueEnum};
 
 use crate::comparison::ComparisonArgs;
 
+/// The results for `--json`, by the name of a scenario or a table.
+pub(super) type Report = serde_json::Map<String, serde_json::Value>;
+
 /// A part of the output that can be measured alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Table {

@@ -1,6 +1,6 @@
 //! Compares beanstalkd in three configurations with a Trellis cluster under the same loads, in one table per load.
 
-use super::Report;
+use super::options::Report;
 use super::options::SideBySideArgs;
 use crate::measurement::{RunResult, median_by, report_failures};
 use crate::plan::{Load, Mix, Plan};
