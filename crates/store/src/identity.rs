@@ -27,7 +27,7 @@ pub struct StoredIdentity {
     pub cluster: Option<ClusterId>,
     /// The highest epoch that any incarnation of this node has used, or 0 before the first.
     pub epoch: Epoch,
-    /// Marks a node whose cluster has been bootstrapped. A restore sets it, but startup does not read it.
+    /// Set by a restore. A normal bootstrap does not set it, and startup does not read it.
     pub bootstrapped: bool,
     /// The peer address that the node had before its address changed.
     pub former_address: Option<String>,

@@ -12,7 +12,7 @@ mod metrics;
 mod open;
 pub(crate) mod process;
 mod removed;
-mod runtimes;
+pub(crate) mod runtimes;
 pub(crate) mod security;
 mod shutdown;
 pub(crate) mod signals;

@@ -244,6 +244,13 @@ impl Member {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_node_that_was_quarantined_at_startup_knows_no_cluster() {
+        let quarantined = serde_json::json!({ "name": "a", "stage": "quarantined" });
+        assert!(matches!(parse(quarantined), Ok(None)));
+        assert!(parse(serde_json::json!({ "name": "a" })).is_err());
+    }
+
     fn cluster(voters: u64) -> Status {
         let member = |number| Member {
             name: format!("q-{number}"),

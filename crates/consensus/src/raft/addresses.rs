@@ -1,7 +1,7 @@
 //! Tracks the current address of each member.
 //!
-//! openraft passes a member's address only when it creates a client, and keeps that client for as long as the node is a
-//! member. A member can restart at another address, so clients look up the address here for each call.
+//! openraft passes a member's address only when it creates a client, and a leader can keep that client for its whole
+//! term. A member can restart at another address, so clients look up the address here for each call.
 //!
 //! An address normally comes from the latest membership in the log. A member that has moved can also announce its new
 //! address directly (design 12.6). This is necessary because, if a majority has moved, no leader could be elected to

@@ -22,8 +22,8 @@ use crate::{browser, listener::Connection, websocket::BudgetAccount};
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a large request waits for memory before it is refused.
 const MEMORY_WAIT: Duration = Duration::from_secs(10);
-/// The values of `Content-Encoding` that are refused. Others, such as a character set sent by mistake, are ignored
-/// because they leave the body readable.
+/// The values of `Content-Encoding` that are refused. Others are ignored, because a value such as a character set sent
+/// by mistake leaves the body readable.
 const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "deflate", "br", "zstd", "compress"];
 
 /// The authentication, host name check and memory budgets of one port.

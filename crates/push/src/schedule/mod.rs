@@ -55,7 +55,7 @@ pub struct Schedule {
     /// When a missed run was last detected, in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missed_at: Option<i64>,
-    /// A URL that was saved with this schedule and has not been set on its queue yet.
+    /// A URL that was saved with this schedule and may not have been set on its queue yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_url: Option<String>,
     /// Fields that a newer release wrote. The scheduler preserves them.

@@ -4,7 +4,7 @@ use crate::{
     args::ConfigCommand,
     config::settings::load_settings,
     exit::{Exit, Failure},
-    serve::security::PortSecurity,
+    serve::{runtimes::configured_threads, security::PortSecurity},
 };
 
 /// Runs the subcommands of `trellis config`. Unlike `serve`, `check` treats a warning as an error.
@@ -15,6 +15,7 @@ pub(super) fn run(command: ConfigCommand) -> Result<(), Failure> {
             if let Some(warning) = settings.warnings.first() {
                 return Err(warning.clone().into());
             }
+            configured_threads()?;
             if !skip_files {
                 PortSecurity::open(&settings)?;
             }

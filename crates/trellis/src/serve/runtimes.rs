@@ -31,14 +31,7 @@ pub(super) struct Runtimes {
 
 impl Runtimes {
     pub(super) fn start() -> Result<Self, Failure> {
-        let threads = match env::var_os(THREADS_VARIABLE) {
-            None => request_threads(thread::available_parallelism().map_or(1, NonZero::get)),
-            Some(value) => value.to_string_lossy().trim().parse().map_err(|_| {
-                let reason =
-                    format!("{THREADS_VARIABLE} must be a number of threads, not {value:?}");
-                Failure::new(Exit::Config, reason)
-            })?,
-        };
+        let threads = configured_threads()?;
         let failure = |error: io::Error| Failure::new(Exit::System, error.to_string());
         let requests = (threads > 0).then(|| build("requests", threads));
         Ok(Self {
@@ -59,6 +52,18 @@ impl Runtimes {
             runtime.shutdown_background();
         }
     }
+}
+
+/// Returns the size of the second runtime, where 0 means that there is none. An empty variable counts as unset.
+pub(crate) fn configured_threads() -> Result<usize, Failure> {
+    let Some(value) = env::var_os(THREADS_VARIABLE).filter(|value| !value.is_empty()) else {
+        let cores = thread::available_parallelism().map_or(1, NonZero::get);
+        return Ok(request_threads(cores));
+    };
+    value.to_string_lossy().trim().parse().map_err(|_| {
+        let reason = format!("{THREADS_VARIABLE} must be a number of threads, not {value:?}");
+        Failure::new(Exit::Config, reason)
+    })
 }
 
 /// Even one worker uses the multi-thread scheduler, which can move its tasks to another thread during a long `apply`.

@@ -50,6 +50,18 @@ fn a_configuration_error_exits_with_78_and_one_line() {
 }
 
 #[test]
+fn config_check_rejects_an_invalid_number_of_threads() {
+    for (threads, code) in [("abc", 78), ("-1", 78), ("0", 0), ("", 0)] {
+        let checked = Command::new(TRELLIS)
+            .args(["config", "check", "--name", "a"])
+            .env("TOKIO_WORKER_THREADS", threads)
+            .output()
+            .expect("the binary runs");
+        assert_eq!(checked.status.code(), Some(code), "{checked:?}");
+    }
+}
+
+#[test]
 fn config_show_prints_a_valid_config_file() {
     let dir = temporary_dir().expect("a directory");
     let file = dir.path().join("trellis.toml");

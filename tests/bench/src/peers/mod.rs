@@ -289,7 +289,7 @@ struct Bench<'a> {
     /// Trellis's syncs per 1,000 operations, by the text of the load.
     trellis_syncs_cache: BTreeMap<String, f64>,
     results: Vec<PeerResult>,
-    /// A line for each measurement that could not be made, with the reason.
+    /// A line for each measurement that was attempted and returned an error, with the reason.
     missing: Vec<String>,
 }
 
