@@ -170,12 +170,12 @@ pub(crate) fn system_lookup() -> Lookup {
         Box::pin(async move {
             let permit = permits.acquire_owned().await.map_err(io::Error::other)?;
             // The thread owns the permit, because a lookup continues after its request has timed out.
-            let lookup = tokio::task::spawn_blocking(move || {
+            let lookup = trellis_node::blocking(move || {
                 let _permit = permit;
                 let found = (name, 0).to_socket_addrs()?;
                 Ok(found.map(|address| address.ip()).collect())
             });
-            lookup.await?
+            lookup.await
         })
     })
 }
