@@ -7,4 +7,5 @@ mod cli;
 mod cluster;
 mod compat;
 mod faults;
+mod proxy;
 mod upgrade;

@@ -11,7 +11,7 @@ use crate::{
     context::FrontendContext,
     listener::Listener,
     node_handle::NodeHandle,
-    proxy::{self, HeaderError},
+    proxy_header::{self, HeaderError},
     socket::Socket,
 };
 
@@ -86,7 +86,7 @@ struct Admission<B> {
 impl<B: NodeHandle> Admission<B> {
     /// The header is mandatory. If it were optional, a balancer that omits it would let clients choose their address.
     async fn admit_proxied(&self, mut stream: TcpStream, peer: IpAddr) {
-        match proxy::read_client_address(&mut stream).await {
+        match proxy_header::read_client_address(&mut stream).await {
             Ok(client) => self.admit(Socket::Tcp(stream), client.or(Some(peer))),
             Err(HeaderError::Closed) => {}
             Err(error) => {

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use trellis_node::{PinnedBody, SessionReply};
 use trellis_types::JobId;
-use trellis_wire::beanstalk::{Reply, yaml};
+use trellis_wire::beanstalk::{Reply, proxy::Notice, yaml};
 
 use crate::stats;
 
@@ -13,6 +13,8 @@ pub(crate) enum EncodedReply {
     Complete(Reply),
     /// The reply includes a job body, which may have to be read from disk first.
     NeedsBody(PendingBodyReply),
+    /// A line for a proxy, and the replies that follow it.
+    Notice(Notice, Vec<SessionReply>),
 }
 
 /// A `RESERVED` or `FOUND` reply whose body is pinned but not loaded yet.
@@ -78,6 +80,12 @@ pub(crate) fn to_wire(reply: SessionReply) -> EncodedReply {
                 job,
                 body,
             });
+        }
+        SessionReply::Resumed(resumed) => {
+            return EncodedReply::Notice(Notice::Resumed(resumed.replies.len()), resumed.replies);
+        }
+        SessionReply::NotResumed(refusal) => {
+            return EncodedReply::Notice(Notice::NotResumed(refusal), Vec::new());
         }
         SessionReply::Inserted(job) => Reply::Inserted(job),
         SessionReply::Using(tube) => Reply::Using(tube),

@@ -18,14 +18,14 @@ mod frontend;
 mod limits;
 mod listener;
 mod node_handle;
-mod proxy;
+mod proxy_header;
 mod settings;
 mod socket;
 mod stats;
 
 pub use error_replies::ErrorReplies;
 pub use frontend::{Frontend, serve_streams};
-pub use listener::{BindError, ListenAddress};
+pub use listener::{BindError, ListenAddress, Listener};
 pub use node_handle::{NodeHandle, SessionHandle};
 pub use settings::FrontendSettings;
-pub use socket::{KeepAlive, Stream};
+pub use socket::{KeepAlive, Socket, Stream};

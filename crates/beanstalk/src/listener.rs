@@ -68,7 +68,7 @@ pub(crate) struct BoundSocket {
 
 /// A socket that accepts connections.
 #[derive(Debug)]
-pub(crate) enum Listener {
+pub enum Listener {
     Tcp(TcpListener),
     /// A TCP listener whose clients start with a TLS handshake.
     Tls(TcpListener),
@@ -167,8 +167,13 @@ impl BoundSocket {
 }
 
 impl Listener {
+    /// Binds an address and starts listening at once. It must be called inside a Tokio runtime.
+    pub fn bind(listen: &ListenAddress) -> Result<Self, BindError> {
+        BoundSocket::new(listen)?.open()
+    }
+
     /// Accepts a connection. The client's IP address is `None` for a Unix socket.
-    pub(crate) async fn accept(&self) -> io::Result<(Socket, Option<IpAddr>)> {
+    pub async fn accept(&self) -> io::Result<(Socket, Option<IpAddr>)> {
         match self {
             Self::Tcp(listener) | Self::Tls(listener) => {
                 let (stream, address) = listener.accept().await?;

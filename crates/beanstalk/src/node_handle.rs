@@ -3,7 +3,11 @@
 use std::{future::Future, sync::Arc};
 
 use tokio::sync::watch;
-use trellis_node::{Node, OpenSessionError, ReplySink, ServingState, Session, SessionRequest};
+use trellis_node::{
+    Node, OpenSessionError, ProxyStatus, ReplySink, ServingState, Session, SessionRequest,
+};
+use trellis_types::{ResumeRequest, SessionKey};
+use trellis_wire::beanstalk::proxy::Heartbeat;
 
 /// The operations that the frontend needs from a [`Node`].
 pub trait NodeHandle: Clone + Send + Sync + 'static {
@@ -17,6 +21,15 @@ pub trait NodeHandle: Clone + Send + Sync + 'static {
 
     /// Opens a session for a new connection. This fails at the connection limit, or if the node is not serving clients.
     fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Self::Session, OpenSessionError>;
+
+    /// Returns whether a proxy can use this node, and the ID of the node's cluster.
+    fn proxy_status(&self) -> (ProxyStatus, Option<String>);
+
+    /// Returns a heartbeat for proxies if the node can execute commands.
+    fn heartbeat(&self) -> Option<Heartbeat>;
+
+    /// Resolves when proxies should move their sessions to another node.
+    fn wait_until_proxies_must_leave(&self) -> impl Future<Output = ()> + Send;
 }
 
 /// The operations that the frontend needs from a [`Session`]. Dropping the handle ends the session.
@@ -38,6 +51,12 @@ pub trait SessionHandle: Send + Sync + 'static {
 
     /// Reports that the client has half-closed and that all its requests are submitted.
     fn on_input_ended(&self);
+
+    /// Reports that the client is a proxy, which may resume the session elsewhere.
+    fn make_resumable(&self);
+
+    /// Returns the request that moves the resumable session `key` to this session.
+    fn resume_request(&self, key: SessionKey, request: ResumeRequest) -> SessionRequest;
 }
 
 impl NodeHandle for Node {
@@ -53,6 +72,21 @@ impl NodeHandle for Node {
 
     fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, OpenSessionError> {
         Node::connect(self, sink)
+    }
+
+    fn proxy_status(&self) -> (ProxyStatus, Option<String>) {
+        (
+            self.data_plane().proxy_status(),
+            self.cluster().cluster_id(),
+        )
+    }
+
+    fn heartbeat(&self) -> Option<Heartbeat> {
+        self.data_plane().heartbeat()
+    }
+
+    async fn wait_until_proxies_must_leave(&self) {
+        self.data_plane().wait_until_proxies_must_leave().await;
     }
 }
 
@@ -80,5 +114,13 @@ impl SessionHandle for Session {
 
     fn on_input_ended(&self) {
         Session::on_input_ended(self);
+    }
+
+    fn make_resumable(&self) {
+        Session::make_resumable(self);
+    }
+
+    fn resume_request(&self, key: SessionKey, request: ResumeRequest) -> SessionRequest {
+        Session::resume_request(self, key, request)
     }
 }

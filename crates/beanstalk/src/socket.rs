@@ -47,7 +47,7 @@ pub trait Stream: fmt::Debug + Send + Sync + 'static {
 /// A client's socket. All methods take `&self`, so that another thread can write replies while the connection's task
 /// waits to read.
 #[derive(Debug)]
-pub(crate) enum Socket {
+pub enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(Box<TlsSocket>),
@@ -57,7 +57,7 @@ pub(crate) enum Socket {
 impl Socket {
     /// Sets `TCP_NODELAY`, keepalive and the user timeout. The last two end the session of a worker that has vanished
     /// (design 7.7).
-    pub(crate) fn configure(&self, keep_alive: &KeepAlive) -> io::Result<()> {
+    pub fn configure(&self, keep_alive: &KeepAlive) -> io::Result<()> {
         let stream = match self {
             Self::Tcp(stream) => stream,
             Self::Tls(stream) => stream.tcp(),
@@ -79,7 +79,7 @@ impl Socket {
     }
 
     /// Writes as much as the socket accepts without waiting.
-    pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(stream) => stream.try_write(bytes),
             Self::Unix(stream) => stream.try_write(bytes),
@@ -105,7 +105,7 @@ impl Socket {
     ///
     /// A read that does not fill the buffer has drained the socket. It is reported to tokio as `WouldBlock`, which
     /// clears the readiness flag and saves a system call that would find nothing.
-    pub(crate) fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
+    pub fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
         let spare = buffer.capacity() - buffer.len();
         let mut drained = None;
         let mut mark_drained = |read: io::Result<usize>| match read {
@@ -129,7 +129,7 @@ impl Socket {
         drained.map_or(read, Ok)
     }
 
-    pub(crate) async fn writable(&self) -> io::Result<()> {
+    pub async fn writable(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.writable().await,
             Self::Unix(stream) => stream.writable().await,
@@ -142,7 +142,7 @@ impl Socket {
     }
 
     /// Waits until data or the end of the input may be readable. Spurious wakeups are possible.
-    pub(crate) async fn readable(&self) -> io::Result<()> {
+    pub async fn readable(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => poll_fn(|cx| stream.poll_read_ready(cx)).await,
             Self::Unix(stream) => poll_fn(|cx| stream.poll_read_ready(cx)).await,
@@ -159,7 +159,7 @@ impl Socket {
     ///
     /// The kernel reports both as `EPOLLRDHUP`, which tokio includes in priority readiness. The socket is not
     /// registered for urgent data, so nothing else ends the wait.
-    pub(crate) async fn wait_hung_up(&self) -> io::Result<bool> {
+    pub async fn wait_hung_up(&self) -> io::Result<bool> {
         let ready = match self {
             Self::Tcp(stream) => stream.ready(Interest::PRIORITY).await?,
             Self::Unix(stream) => stream.ready(Interest::PRIORITY).await?,
@@ -170,7 +170,7 @@ impl Socket {
     }
 
     /// Waits until the connection is broken in both directions.
-    pub(crate) async fn wait_broken(&self) -> io::Result<()> {
+    pub async fn wait_broken(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.ready(Interest::ERROR).await.map(drop),
             Self::Unix(stream) => stream.ready(Interest::ERROR).await.map(drop),
@@ -210,7 +210,7 @@ impl Socket {
 
     /// Shuts down the sending side and discards unread input, so that the client receives every reply. Closing a socket
     /// with unread input would reset the connection, which can destroy replies in transit.
-    pub(crate) fn close_gracefully(&self) {
+    pub fn close_gracefully(&self) {
         let result = match self {
             Self::Tcp(stream) => SockRef::from(stream).shutdown(Shutdown::Write),
             Self::Unix(stream) => SockRef::from(stream).shutdown(Shutdown::Write),

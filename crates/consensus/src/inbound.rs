@@ -104,6 +104,7 @@ impl RaftInbound {
     }
 
     /// Returns whether both handles belong to the same Raft instance. A restarted node has a new one.
+    #[cfg(feature = "testing")]
     pub(crate) fn is_same_instance(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

@@ -3,6 +3,7 @@
 //! - `api` serves managed queues, SQS and the dashboard.
 //! - `adf` serves the protocol of Adf.QueueServer, another queue server.
 //! - `admin` serves probes, metrics and cluster operations.
+//! - `proxy_admin` serves the probes and metrics of `trellis proxy`.
 //!
 //! Frontends only translate requests; the rules are in `trellis_service`.
 
@@ -12,6 +13,7 @@ mod api;
 mod browser;
 mod dashboard;
 mod listener;
+mod proxy_admin;
 mod stream;
 mod websocket;
 
@@ -22,3 +24,4 @@ pub use admin::{
     state::{AdminActions, AdminState, BackupChunks, Backups},
 };
 pub use api::{port::ApiPort, settings::ApiSettings, streams::serve_api_streams};
+pub use proxy_admin::ProxyAdminPort;

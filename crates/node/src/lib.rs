@@ -51,7 +51,9 @@ mod worker;
 pub use boot::{BootParts, boot, boot_with};
 pub use clock::{ClockReading, ClusterClock};
 pub use counters::Counters;
-pub use data_plane::{DataPlane, DataPlaneParts, DrainGuard, LeaderCommandError, SubmitError};
+pub use data_plane::{
+    DataPlane, DataPlaneParts, DrainGuard, LeaderCommandError, ProxyStatus, SubmitError,
+};
 pub use environment::{Environment, WallClock};
 pub use groups::{
     ForwardError, ForwardedResponse, Groups, GroupsOverview, ListedGroup, ListedRule, PeerApi,
@@ -63,9 +65,9 @@ pub use metrics::NodeMetrics;
 pub use node::Node;
 pub use peer_calls::{GrpcPeers, PeerCalls};
 pub use queue_metrics::{BUCKET_BOUNDS_MS, Histogram, QueueMetrics, Times};
-pub use reply::{DeliveredMessage, SessionReply, TubeStats};
+pub use reply::{DeliveredMessage, ResumedSession, SessionReply, TubeStats};
 pub use reply_queue::{CloseReason, ReplySink};
-pub use request::{RoutedRequest, SessionRequest, TubeRefChange};
+pub use request::{RoutedRequest, SessionRequest, TubeRefChange, WriteTag};
 pub use server_stats::ServerStats;
 pub use serving_state::ServingState;
 pub use session::OpenSessionError;

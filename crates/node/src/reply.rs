@@ -4,7 +4,7 @@ use trellis_queue::{
     JobView, TubeView,
     managed::{ManagedReply, MessageView},
 };
-use trellis_types::{JobId, TubeName};
+use trellis_types::{JobId, ResumeRefusal, TubeName};
 use trellis_wire::beanstalk::ProtocolError;
 
 use crate::{PinnedBody, ServerStats};
@@ -72,6 +72,19 @@ pub enum SessionReply {
     Pulled(Vec<DeliveredMessage>),
     /// The client's input was not a valid command.
     Invalid(ProtocolError),
+    /// A proxy has moved its client's session to this one (ADR 0022).
+    Resumed(Box<ResumedSession>),
+    /// The proxy's session cannot continue.
+    NotResumed(ResumeRefusal),
+}
+
+/// What a session has received from the one that it resumes.
+#[derive(Debug)]
+pub struct ResumedSession {
+    /// The replies that the proxy has missed, in order.
+    pub replies: Vec<SessionReply>,
+    /// The reserved jobs.
+    pub jobs: Vec<JobId>,
 }
 
 /// A message that a pull returned.

@@ -17,6 +17,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use trellis_queue::{Protocol, WorkerInfo};
 
 use crate::{SessionReply, spare_capacity::SpareCapacity as _};
 
@@ -54,7 +55,8 @@ pub enum CloseReason {
     HalfClosed,
     /// The outcome of a command is unknown (design 9).
     OutcomeUnknown,
-    /// The node fenced itself (design 7.6), or a revoked reservation made it impossible to continue the session.
+    /// The node fenced itself (design 7.6), or the session cannot continue because a reservation was revoked or a proxy has
+    /// left it.
     Fenced,
     /// The node closed the session gracefully, for example because it is draining.
     Drained,
@@ -138,6 +140,12 @@ impl ReplyQueue {
 
     pub(crate) fn address(&self) -> Option<IpAddr> {
         self.sink.address()
+    }
+
+    /// Describes the session's client as a beanstalkd worker.
+    pub(crate) fn worker(&self) -> Arc<WorkerInfo> {
+        let address = self.address().map(|address| address.to_string());
+        WorkerInfo::from_address(Protocol::Beanstalk, address.unwrap_or_default())
     }
 
     pub(crate) fn set_full(&self, full: bool) {

@@ -1,7 +1,7 @@
 //! The requests that a frontend submits to a session.
 
 use trellis_queue::{Command, managed::SendCommand};
-use trellis_types::TubeName;
+use trellis_types::{SessionKey, TubeName, WriteNumber};
 use trellis_wire::beanstalk::{ProtocolError, Request, StatsCounter};
 
 /// A request from a client. The requests of one session take effect, and are answered, in the order of submission
@@ -17,6 +17,8 @@ pub enum SessionRequest {
     /// A router's client starts or stops using or watching a tube. Success is reported as
     /// [`SessionReply::Using`](crate::SessionReply::Using).
     TubeRef(Box<TubeRefChange>),
+    /// A write of a session that `trellis proxy` can resume. Sessions and routers unwrap it when they queue it.
+    Numbered(Box<WriteTag>, Box<SessionRequest>),
     /// Input that is not a valid command. It passes through the session so that its reply,
     /// [`SessionReply::Invalid`](crate::SessionReply::Invalid), keeps its position among the others.
     Invalid {
@@ -34,6 +36,17 @@ pub struct RoutedRequest {
     pub used: TubeName,
     /// The client's watched tubes that belong to this Raft group. Only reserves need them.
     pub watched: Vec<TubeName>,
+}
+
+/// Identifies a write of a resumable session (ADR 0022).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteTag {
+    pub key: SessionKey,
+    pub write: WriteNumber,
+    /// The version of the routing table that the proxy knows.
+    pub routing_version: u64,
+    /// Another router may have received this write.
+    pub is_repeated: bool,
 }
 
 /// Adds or removes one of a session's references to a tube.
@@ -64,6 +77,14 @@ pub(crate) struct RequestStats {
 }
 
 impl SessionRequest {
+    /// Separates a numbered request into its tag and the request itself.
+    pub(crate) fn untag(self) -> (Option<Box<WriteTag>>, Self) {
+        match self {
+            Self::Numbered(tag, request) => (Some(tag), *request),
+            request => (None, request),
+        }
+    }
+
     pub(crate) fn stats(&self) -> RequestStats {
         match self {
             Self::Beanstalk(request) => RequestStats {
@@ -76,6 +97,7 @@ impl SessionRequest {
                 marks_producer: error.marks_as_producer(),
                 marks_worker: false,
             },
+            Self::Numbered(_, request) => request.stats(),
             // These are not beanstalkd commands, or the client's router counts them on its own node.
             Self::Command(_) | Self::Routed(_) | Self::TubeRef(_) => RequestStats::default(),
         }
@@ -86,6 +108,7 @@ impl SessionRequest {
         match self {
             Self::Beanstalk(request) => Some(request),
             Self::Routed(routed) => Some(&routed.request),
+            Self::Numbered(_, request) => request.as_beanstalk(),
             Self::Command(_) | Self::TubeRef(_) | Self::Invalid { .. } => None,
         }
     }

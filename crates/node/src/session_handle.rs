@@ -1,9 +1,13 @@
 //! The handle through which a frontend drives one session.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use trellis_consensus::time;
-use trellis_types::ConnectionId;
+use trellis_queue::{Command, ResumeCommand};
+use trellis_types::{ConnectionId, ResumeRequest, SessionKey};
 
 use crate::{
     OpenSessionError, ReplySink, SessionRequest,
@@ -26,6 +30,8 @@ pub struct Session {
     /// Whether dropping the handle means that the client has disconnected. That counts as a failed delivery of the
     /// messages that it has reserved.
     pub(crate) drop_is_disconnect: bool,
+    /// The client is a proxy that has not ended its input, so it may resume the session after the handle is dropped.
+    may_be_resumed: AtomicBool,
 }
 
 impl Session {
@@ -40,6 +46,7 @@ impl Session {
             context,
             routing: None,
             drop_is_disconnect: true,
+            may_be_resumed: AtomicBool::new(false),
         }
     }
 
@@ -67,6 +74,7 @@ impl Session {
             context,
             routing: Some(routing),
             drop_is_disconnect: true,
+            may_be_resumed: AtomicBool::new(false),
         }
     }
 
@@ -89,6 +97,24 @@ impl Session {
         let now = time::now();
         self.context
             .with_sessions(|table| table.submit(self.id, requests, now));
+    }
+
+    /// Records that the client is `trellis proxy`. Unless [`Self::on_input_ended`] is called, dropping the handle then
+    /// keeps the reservations for a short time (ADR 0022).
+    pub fn make_resumable(&self) {
+        self.may_be_resumed.store(true, Ordering::Relaxed);
+        self.context
+            .with_sessions(|table| table.make_resumable(self.id));
+    }
+
+    /// Returns the request that moves the resumable session `key` to this session.
+    pub fn resume_request(&self, key: SessionKey, request: ResumeRequest) -> SessionRequest {
+        let resume = ResumeCommand {
+            key,
+            request,
+            worker: self.reply_queue.worker(),
+        };
+        SessionRequest::Command(Box::new(Command::Resume(Box::new(resume))))
     }
 
     /// Returns whether the frontend may read more requests. That requires capacity both in the session's pipeline and
@@ -131,6 +157,7 @@ impl Session {
     /// Reports that the client has half-closed and that all its requests are submitted. They are executed without
     /// blocking, and then the sink is closed. Later requests are dropped.
     pub fn on_input_ended(&self) {
+        self.may_be_resumed.store(false, Ordering::Relaxed);
         if let Some(routing) = &self.routing {
             return routing.send(RouterInput::HalfClosed);
         }
@@ -142,6 +169,9 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
+        if *self.may_be_resumed.get_mut() {
+            self.context.with_sessions(|table| table.detach(self.id));
+        }
         if let Some(routing) = &self.routing {
             return routing.send(RouterInput::Disconnected);
         }

@@ -1,7 +1,7 @@
 //! The changes that `apply` reports, and the keys that identify rows.
 
 use bytes::Bytes;
-use trellis_types::{JobId, NodeId, SessionId};
+use trellis_types::{JobId, NodeId, SessionId, SessionKey};
 
 use crate::{
     TubeId,
@@ -59,6 +59,8 @@ pub enum Key {
     HistorySegment(u64),
     /// The description of a session's worker.
     Worker(SessionId),
+    /// The record of a session that `trellis proxy` can resume.
+    Resumable(SessionKey),
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trellis_types::{
-    GroupId, IncarnationId, JobId, NodeId, Priority, Seconds, Timestamp, TubeName,
+    GroupId, IncarnationId, JobId, NodeId, Priority, ResumeRequest, Seconds, SessionKey, Timestamp,
+    TubeName, WriteNumber,
 };
 
 use crate::{
@@ -92,7 +93,7 @@ pub enum Command {
         /// of the messages that the client held.
         lost: bool,
         /// If the cluster closed the connection, the reservations that the client received are orphaned for at most
-        /// this many milliseconds. 0 releases them. Ignored below feature level 4.
+        /// this many milliseconds. 0 releases them, and ends a resumable session for good. Ignored below feature level 4.
         keep_ms: u64,
     },
     /// Wraps a `ReserveJob`, `Delete`, `Release`, `Bury` or `Touch`, which first takes over the job's reservation if it
@@ -129,6 +130,11 @@ pub enum Command {
     ReplaceDocument(Box<ReplaceDocument>),
     /// Describes the session's worker until the session is closed. Requires feature level 3.
     Identify(Arc<WorkerInfo>),
+    /// Executes a write of a resumable session and records its reply, unless another session has resumed it (ADR 0022).
+    /// Requires feature level 4.
+    Numbered(Box<NumberedCommand>),
+    /// Makes this session the owner of a resumable session. Requires feature level 4.
+    Resume(Box<ResumeCommand>),
     /// Stands for a command in a valid batch that could not be decoded. Every node rejects it in the same way, with
     /// [`CommandReply::Undecodable`](crate::CommandReply::Undecodable).
     Undecodable,
@@ -145,7 +151,7 @@ impl Command {
             Self::ReplaceDocument(replace) if replace.kind == DocumentKind::Task => LEVEL_3,
             Self::SetQueue(set) if set.policy.level() >= LEVEL_3 => LEVEL_3,
             Self::Identify(_) => LEVEL_3,
-            Self::Claim(_) | Self::KeepPause(_) => LEVEL_4,
+            Self::Claim(_) | Self::KeepPause(_) | Self::Numbered(_) | Self::Resume(_) => LEVEL_4,
             Self::Put { .. }
             | Self::Reserve { .. }
             | Self::ReserveJob { .. }
@@ -196,6 +202,23 @@ impl Command {
             _ => None,
         }
     }
+}
+
+/// A write of a resumable session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NumberedCommand {
+    pub key: SessionKey,
+    pub write: WriteNumber,
+    pub command: Command,
+}
+
+/// Moves a resumable session to the session that submits this command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResumeCommand {
+    pub key: SessionKey,
+    pub request: ResumeRequest,
+    /// Describes the client, if it turns out to have reservations.
+    pub worker: Arc<WorkerInfo>,
 }
 
 /// The reservations of a closing session that its client never received, for example because they were made after it

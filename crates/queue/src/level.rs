@@ -16,7 +16,8 @@ pub const FEATURE_LEVEL: u32 = 4;
 pub const LEVEL_3: u32 = 3;
 
 /// From this level, retention is exact, faults can be recorded for one queue, a partly refused send preserves the order
-/// of each key's messages, and reservations and pauses outlast the sessions that the cluster ends.
+/// of each key's messages, reservations and pauses outlast the sessions that the cluster ends, and a proxy can resume
+/// sessions.
 pub const LEVEL_4: u32 = 4;
 
 /// From this level, a reservation records its start time, and one that no client received does not count against its

@@ -24,19 +24,26 @@ mod level;
 mod machine;
 pub mod managed;
 mod reply;
+mod resumable;
 mod routing;
 mod row;
 mod view;
 mod worker;
 
 pub use change::{Change, Key};
-pub use command::{Command, LeaderCommand, Setting, UndeliveredJobs};
+pub use command::{
+    Command, LeaderCommand, NumberedCommand, ResumeCommand, Setting, UndeliveredJobs,
+};
 pub use entry::{Batch, BatchItem, Entry, EntryContent};
 pub use id::TubeId;
 pub use level::{FEATURE_LEVEL, LEVEL_3, LEVEL_4};
 pub use machine::{LoadError, Machine};
 pub use reply::{
-    BatchStatus, CommandReply, CommandStatus, DiscardReason, Event, Outcome, Timing, TimingKind,
+    BatchStatus, CommandReply, CommandStatus, DiscardReason, Event, Outcome, Resumed, Timing,
+    TimingKind,
+};
+pub use resumable::{
+    DetachedSession, KeptReservation, LatestReserve, ResumableRow, SessionOwner, WriteReply,
 };
 pub use routing::{GroupEntry, RoutingRule, RoutingTable};
 pub use row::{

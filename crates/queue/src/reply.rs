@@ -1,9 +1,9 @@
 //! The output of the state machine: the replies and events that an entry produces.
 
-use trellis_types::{IncarnationId, JobId, NodeId, SessionId, TubeName};
+use trellis_types::{IncarnationId, JobId, NodeId, ResumeRefusal, SessionId, TubeName};
 
 use crate::{
-    Change, TubeId,
+    Change, TubeId, WriteReply,
     managed::{ManagedReply, Totals},
 };
 
@@ -109,6 +109,8 @@ pub enum Event {
         session: SessionId,
         job: JobId,
     },
+    /// Another session has resumed this one, so its node must close it.
+    Superseded(SessionId),
     /// The incarnation is open, and may now submit batches.
     Opened(IncarnationId),
     /// The incarnation has ended, and with it all its sessions.
@@ -196,6 +198,62 @@ pub enum CommandReply {
     TubeRefUpdated,
     /// The reply to a command for managed queues or documents.
     Managed(Box<ManagedReply>),
+    /// The reply to [`Command::Resume`](crate::Command::Resume).
+    Resumed(Box<Resumed>),
+    /// The session was not resumed, and nothing has changed.
+    NotResumed(ResumeRefusal),
+    /// A numbered write had no effect, because its session is not the owner or the write is too old. The node must close
+    /// the session.
+    Fenced,
     /// The command could not be decoded.
     Undecodable,
+}
+
+/// The result of a successful [`Command::Resume`](crate::Command::Resume).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resumed {
+    /// The replies to the first unanswered writes, in order. The remaining writes were not executed, and never will be.
+    pub replies: Vec<CommandReply>,
+    /// The jobs that the session has reserved.
+    pub jobs: Vec<JobId>,
+}
+
+impl WriteReply {
+    /// Returns `None` for a reply that is not recorded, because its command had no effect and will be repeated.
+    pub(crate) fn recorded(reply: &CommandReply) -> Option<Self> {
+        Some(match reply {
+            CommandReply::Inserted(job) => Self::Inserted(*job),
+            CommandReply::Kicked(count @ 1..)
+            | CommandReply::KickedChunk {
+                count: count @ 1.., ..
+            } => Self::Kicked(*count),
+            CommandReply::Deleted => Self::Deleted,
+            CommandReply::Released => Self::Released,
+            CommandReply::Buried => Self::Buried,
+            CommandReply::Touched => Self::Touched,
+            CommandReply::KickedJob => Self::KickedJob,
+            CommandReply::Paused => Self::Paused,
+            // The node replies `NOT_FOUND` before it submits a later write, unless it repeats the claim.
+            CommandReply::NotFound | CommandReply::ReservedBy(_) => Self::NotFound,
+            CommandReply::OutOfMemory => Self::OutOfMemory,
+            _ => return None,
+        })
+    }
+}
+
+impl From<WriteReply> for CommandReply {
+    fn from(reply: WriteReply) -> Self {
+        match reply {
+            WriteReply::Inserted(job) => Self::Inserted(job),
+            WriteReply::Kicked(count) => Self::Kicked(count),
+            WriteReply::Deleted => Self::Deleted,
+            WriteReply::Released => Self::Released,
+            WriteReply::Buried => Self::Buried,
+            WriteReply::Touched => Self::Touched,
+            WriteReply::KickedJob => Self::KickedJob,
+            WriteReply::Paused => Self::Paused,
+            WriteReply::NotFound => Self::NotFound,
+            WriteReply::OutOfMemory => Self::OutOfMemory,
+        }
+    }
 }

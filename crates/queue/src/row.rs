@@ -7,7 +7,7 @@ use trellis_types::{
 };
 
 use crate::{
-    Key, RoutingTable, TubeId, WorkerInfo, WorkerRow,
+    Key, ResumableRow, RoutingTable, TubeId, WorkerInfo, WorkerRow,
     managed::{
         AttributesRow, CountersRow, DedupRow, DocumentRow, HistorySegmentRow, MessageGroupRow,
         PullOptions, QueueRow, TimeSeriesRow,
@@ -35,6 +35,7 @@ pub enum Row {
     Routing(Box<RoutingTable>),
     HistorySegment(Box<HistorySegmentRow>),
     Worker(WorkerRow),
+    Resumable(Box<ResumableRow>),
 }
 
 /// The single row with the cluster time, global counters and replicated settings. [`Setting`](crate::Setting) describes
@@ -265,6 +266,7 @@ impl Row {
             Self::Routing(_) => Key::Routing,
             Self::HistorySegment(row) => Key::HistorySegment(row.number),
             Self::Worker(row) => Key::Worker(row.session),
+            Self::Resumable(row) => Key::Resumable(row.key),
         }
     }
 }

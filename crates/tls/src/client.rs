@@ -1,4 +1,4 @@
-//! TLS for command-line clients.
+//! TLS for the proxy and for command-line clients.
 
 use std::{
     fs,
@@ -10,13 +10,55 @@ use std::{
 
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, Error, RootCertStore, StreamOwned,
-    pki_types::ServerName,
+    pki_types::ServerName, sign::SingleCertAndKey,
 };
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
 
 use crate::{
-    certificates::{describe, parse_certificates},
+    Reloadable,
+    certificates::{CERTIFICATE_FILE, KEY_FILE, describe, parse_certificates, parse_pair},
     crypto_provider, outgoing,
 };
+
+/// The TLS settings of a long-running client. Its files are reloaded when they change. Clones share them.
+#[derive(Clone)]
+pub struct ClientTls(Reloadable<ClientConfig>);
+
+impl ClientTls {
+    /// Trusts the CAs in the file `ca`, or by default those of the system. `certificate_dir` contains `tls.crt` and
+    /// `tls.key` for servers that require a client certificate.
+    pub fn new(ca: Option<&Path>, certificate_dir: Option<&Path>) -> Result<Self, String> {
+        let (ca, dir) = (ca.map(Path::to_owned), certificate_dir.map(Path::to_owned));
+        let pair = dir
+            .iter()
+            .flat_map(|dir| [dir.join(CERTIFICATE_FILE), dir.join(KEY_FILE)]);
+        let files = pair.chain(ca.clone()).collect();
+        let parse = move |contents: &[Vec<u8>]| {
+            let mut config = match ca.as_ref().zip(contents.last()) {
+                Some((path, file)) => config_with_ca(path, file)?,
+                None => outgoing()?,
+            };
+            if let (Some(dir), [certificate, key, ..]) = (&dir, contents) {
+                let key = parse_pair(dir, certificate, key)?.key;
+                config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
+            }
+            Ok(config)
+        };
+        Reloadable::new("client certificates", files, parse).map(Self)
+    }
+
+    /// Performs the handshake with a server whose certificate must contain `name`.
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+        name: String,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<S>> {
+        let name = ServerName::try_from(name).map_err(io::Error::other)?;
+        let handshake = TlsConnector::from(self.0.get()).connect(name, stream).await;
+        handshake.map_err(|error| handshake_failure(&error).map_or(error, io::Error::other))
+    }
+}
 
 /// Performs a blocking handshake with `host`. It trusts the CAs in the file `ca`, or by default those of the system.
 pub fn connect_blocking(
@@ -25,7 +67,9 @@ pub fn connect_blocking(
     ca: Option<&Path>,
 ) -> io::Result<impl Read + Write + use<>> {
     let config = match ca {
-        Some(path) => config_with_ca(path),
+        Some(path) => fs::read(path)
+            .map_err(|error| format!("cannot read {}: {error}", path.display()))
+            .and_then(|file| config_with_ca(path, &file)),
         None => outgoing(),
     };
     let config = Arc::new(config.map_err(io::Error::other)?);
@@ -39,11 +83,9 @@ pub fn connect_blocking(
     Ok(StreamOwned::new(connection, socket))
 }
 
-fn config_with_ca(path: &Path) -> Result<ClientConfig, String> {
-    let file =
-        fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+fn config_with_ca(path: &Path, file: &[u8]) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(parse_certificates(path, &file)?);
+    roots.add_parsable_certificates(parse_certificates(path, file)?);
     let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;

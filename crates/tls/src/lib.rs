@@ -19,7 +19,7 @@ mod stream;
 
 pub use certificates::crypto_provider;
 pub use certificates::pem::normalize_pem;
-pub use client::{connect_blocking, handshake_failure};
+pub use client::{ClientTls, connect_blocking, handshake_failure};
 pub use handshake_pool::HandshakePool;
 pub use limited_log::RateLimitedLog;
 pub use metrics::{PortMetrics, PortMonitor};

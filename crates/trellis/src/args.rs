@@ -8,6 +8,7 @@ pub(crate) mod help;
 mod local;
 #[cfg(test)]
 mod no_effect;
+mod proxy;
 mod serve;
 mod token;
 mod transfer;
@@ -30,6 +31,7 @@ pub(crate) use backup::{BackupCommand, SaveArgs};
 pub(crate) use cluster::{MemberCommand, UpgradeCommand};
 pub(crate) use config::ConfigCommand;
 pub(crate) use local::LocalArgs;
+pub(crate) use proxy::ProxyArgs;
 pub(crate) use serve::ServeArgs;
 pub(crate) use token::TokenCommand;
 pub(crate) use transfer::{ExportArgs, ImportArgs};
@@ -52,6 +54,11 @@ pub(crate) enum Command {
     Serve(Box<ServeArgs>),
     /// Run a cluster on this machine.
     Local(LocalArgs),
+    /// Hide node failures from beanstalkd clients.
+    ///
+    /// Runs beside the application and listens where beanstalkd did. When a node fails or drains, the proxy moves its
+    /// clients to another one, with their tubes, reserved jobs and unanswered commands.
+    Proxy(Box<ProxyArgs>),
     /// Show the status of a node and its cluster.
     Status {
         #[command(flatten)]

@@ -8,6 +8,7 @@ mod idle;
 mod local;
 mod manual;
 mod member;
+mod proxy;
 mod rebuild;
 mod recover;
 mod restore;
@@ -33,6 +34,7 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Serve(args) => serve::run(&args),
         Command::Local(args) => local::run(&args),
+        Command::Proxy(args) => proxy::run(&args),
         Command::Status { admin, json } => status::run(&admin, json),
         Command::Top { admin, every } => top::top(&admin, every),
         Command::Queues { what } => queues::run(*what),

@@ -7,7 +7,7 @@
 mod backups;
 mod control;
 mod layer_settings;
-mod limits;
+pub(crate) mod limits;
 mod metrics;
 mod open;
 pub(crate) mod process;
@@ -19,7 +19,7 @@ pub(crate) mod signals;
 mod socket_activation;
 mod startup;
 pub(crate) mod storage;
-mod systemd;
+pub(crate) mod systemd;
 
 use std::{io, net::TcpListener, sync::Arc};
 
@@ -51,7 +51,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     }
     let mut settings = Settings::check(&loaded)?;
     let tag = args.die_with_parent.map(|_| settings.name.clone());
-    telemetry::init_logging(&settings, tag);
+    telemetry::init_logging(&settings.log, settings.log_json, tag);
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }

@@ -18,10 +18,7 @@ use tracing_subscriber::{
     },
 };
 
-use crate::{
-    config::settings::Settings,
-    exit::{Exit, Failure},
-};
+use crate::exit::{Exit, Failure};
 
 /// Whether error messages outside the log are printed as JSON.
 static JSON_OUTPUT: AtomicBool = AtomicBool::new(false);
@@ -63,9 +60,9 @@ pub(crate) fn is_json_enabled() -> bool {
 
 /// Starts logging to standard error, with colors only on a terminal. `tag` prefixes each line of a text log, to
 /// distinguish nodes that share a terminal.
-pub(crate) fn init_logging(settings: &Settings, tag: Option<String>) {
+pub(crate) fn init_logging(filter: &str, is_json: bool, tag: Option<String>) {
     // The filter has been validated. If it fails anyway, the default filter applies.
-    let filter = EnvFilter::try_new(with_quiet_libraries(&settings.log)).unwrap_or_default();
+    let filter = EnvFilter::try_new(with_quiet_libraries(filter)).unwrap_or_default();
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(io::stderr().is_terminal())
@@ -73,9 +70,9 @@ pub(crate) fn init_logging(settings: &Settings, tag: Option<String>) {
         // The subscriber reports its own errors with `eprintln!`, which panics if standard error is closed.
         .log_internal_errors(false)
         .with_writer(TaggedStderr {
-            tag: tag.filter(|_| !settings.log_json),
+            tag: tag.filter(|_| !is_json),
         });
-    let result = if settings.log_json {
+    let result = if is_json {
         builder.json().flatten_event(true).try_init()
     } else {
         builder.try_init()

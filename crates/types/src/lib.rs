@@ -8,12 +8,14 @@ pub mod limits;
 mod allow_list;
 mod disk_space;
 mod id;
+mod resumable;
 mod time;
 mod tube_name;
 
 pub use allow_list::{AllowList, Network, ParseNetworkError};
 pub use disk_space::DiskSpace;
 pub use id::{ConnectionId, Epoch, GroupId, IncarnationId, JobId, NodeId, SessionId};
+pub use resumable::{ResumeRefusal, ResumeRequest, SessionKey, WriteNumber};
 pub use time::{Seconds, Timestamp};
 pub use tube_name::{TubeName, TubeNameError};
 

@@ -269,3 +269,21 @@ pub const ALLOW_LIST_MAX: usize = 1_000;
 /// The number of log entries that a voter may lag and still count as caught up. A lagging voter cannot acknowledge new
 /// entries until it has the earlier ones.
 pub const CAUGHT_UP_ENTRIES_MAX: u64 = 5_000;
+
+/// The maximum number of unanswered commands of a session that goes through `trellis proxy`, and thus of the replies
+/// that the state machine keeps for it.
+pub const RESUMABLE_REPLIES_MAX: usize = 128;
+
+/// The maximum total size of the records of resumable sessions. It is enough for 100,000 sessions that do not pipeline.
+pub const RESUMABLE_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
+/// A command can create the record of a resumable session only within this time after the cluster time that it carries.
+pub const RESUMABLE_COMMAND_AGE_MAX_MS: u64 = 20_000;
+
+/// The minimum time for which a record is kept after its session has ended. It must exceed
+/// [`RESUMABLE_COMMAND_AGE_MAX_MS`] by more than the error in a node's estimate of cluster time.
+pub const RESUMABLE_RETENTION_MS: u64 = 30_000;
+
+/// How long a session keeps its reservations after the connection from its proxy has broken. A load balancer may have
+/// reset the connection, and the proxy then resumes the session.
+pub const RESUMABLE_GRACE_MS: u64 = 2_000;

@@ -24,6 +24,7 @@ pub enum Invariant {
     I17,
     I19,
     I20,
+    I21,
     G4,
     G5,
     G7,
@@ -59,7 +60,7 @@ impl Invariant {
     pub const SHARDED: [Self; 4] = [Self::G4, Self::G5, Self::G7, Self::G9];
 
     /// The invariants that are checked in every history.
-    pub const CORE: [Self; 15] = [
+    pub const CORE: [Self; 16] = [
         Self::I1,
         Self::I2,
         Self::I3,
@@ -75,6 +76,7 @@ impl Invariant {
         Self::I17,
         Self::I19,
         Self::I20,
+        Self::I21,
     ];
 
     /// States the invariant in one sentence.
@@ -97,6 +99,7 @@ impl Invariant {
             Self::I17 => "a response reflects every operation completed before the request",
             Self::I19 => "a node that cannot write to its disk stops acknowledging changes",
             Self::I20 => "a job body is delivered unaltered",
+            Self::I21 => "a client of the proxy gets every reply while the cluster works",
             Self::G4 => "no node acknowledges an operation for a group without a majority",
             Self::G5 => "a worker waiting in several groups gets ready jobs from any of them",
             Self::G7 => "a job ID identifies the group that owns its tube",

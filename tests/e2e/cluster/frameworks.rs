@@ -2,7 +2,12 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use trellis_testkit::{Client, Roles, admin::get, process::Cluster, wait_until};
+use trellis_testkit::{
+    Client, Roles,
+    admin::get,
+    process::{Cluster, ProxyProcess, trellis_binary},
+    wait_until,
+};
 use trellis_types::{JobId, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
@@ -191,5 +196,19 @@ fn a_node_without_a_leader_stops_answering_stats_job_for_its_own_reservations() 
             return Ok(());
         }
         Err(worker.receive())
+    });
+}
+
+#[test]
+fn a_web_request_through_the_proxy_costs_one_entry() {
+    let deployment = Deployment::start();
+    let binary = trellis_binary().expect("a binary");
+    let proxy = ProxyProcess::start(&binary, [deployment.address()], &[]).expect("a proxy");
+    deployment.assert_cost(0, (1, 0), || {
+        let mut producer = Client::connect(proxy.address).expect("a client");
+        producer
+            .request(&Request::Use(tube("web")))
+            .expect("a reply");
+        producer.put("job", 0).expect("a job");
     });
 }

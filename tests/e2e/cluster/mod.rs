@@ -12,7 +12,7 @@ mod failover;
 mod frameworks;
 mod groups;
 mod protocol;
-mod proxy;
+mod proxy_protocol;
 mod takeover;
 mod tls;
 mod transfer;

@@ -13,7 +13,7 @@ use std::{
 use trellis_testkit::{
     admin::http_request,
     certificates::{CertificateAuthority, CertificateKind, start_tls_proxy},
-    process::{Cluster, Server, ServerCommand, temporary_dir, trellis_binary},
+    process::{Cluster, ProxyProcess, Server, ServerCommand, temporary_dir, trellis_binary},
     repository_path,
     script::{Backend, Difference, DifferenceKind, Script, ServerKind, parse, run_suite},
 };
@@ -193,8 +193,26 @@ fn a_cluster_conforms_with_clients_on_different_nodes() {
     });
 }
 
+#[test]
+fn a_cluster_conforms_through_the_proxy() {
+    let binary = trellis_binary().expect("a binary to test");
+    let cluster = Cluster::start(&binary, 3).expect("the cluster becomes ready");
+    let proxy = ProxyProcess::start(&binary, (0..3).map(|node| cluster.address(node)), &[])
+        .expect("a proxy");
+    assert_conforms(&Backend {
+        name: "three nodes through the proxy".into(),
+        server_kind: ServerKind::Trellis,
+        addresses: vec![proxy.address],
+        start_server: Some(Box::new(move |flags| {
+            start_node(&binary, flags)?.behind_proxy()
+        })),
+        late_tolerance: late_tolerance(),
+    });
+    assert!(!proxy.log().contains("without failover"), "{}", proxy.log());
+}
+
 /// Runs the scripts on two single-node groups with these routing rules. The clients of a script are spread over both
-/// nodes.
+/// nodes, and every third goes through the proxy.
 fn assert_two_groups_conform(name: &str, rules: &[(&str, &str)]) {
     let cluster = Cluster::builder()
         .groups(2)
@@ -212,10 +230,15 @@ fn assert_two_groups_conform(name: &str, rules: &[(&str, &str)]) {
         let placed = placed.expect("a response");
         assert_eq!(placed.status, 200, "{pattern}: {}", placed.body);
     }
+    let (binary, nodes) = (
+        trellis_binary().expect("a binary to test"),
+        [cluster.address(0), cluster.address(1)],
+    );
+    let proxy = ProxyProcess::start(&binary, nodes, &[]).expect("a proxy");
     assert_conforms(&Backend {
         name: name.into(),
         server_kind: ServerKind::Trellis,
-        addresses: vec![cluster.address(0), cluster.address(1)],
+        addresses: vec![nodes[0], nodes[1], proxy.address],
         start_server: None,
         late_tolerance: late_tolerance(),
     });

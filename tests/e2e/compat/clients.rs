@@ -1,6 +1,6 @@
 //! Runs the scenario in `tests/clients/README.md` with real client libraries in six languages.
 //!
-//! It runs through the followers of a cluster, and also against beanstalkd, which shows that the programs expect the
+//! It runs through the followers of a cluster and through the proxy, and also against beanstalkd, which shows that the programs expect the
 //! reference behavior.
 
 use std::{
@@ -13,7 +13,7 @@ use std::{
 
 use trellis_testkit::{
     Roles,
-    process::{Cluster, Server, ServerCommand},
+    process::{Cluster, ProxyProcess, Server, ServerCommand, trellis_binary},
     repository_path,
 };
 
@@ -44,6 +44,15 @@ fn every_client_library_works_through_followers() {
         panic!("expected two followers: {followers:?}");
     };
     run_all_clients(cluster.address(worker), cluster.address(producer));
+}
+
+#[test]
+fn every_client_library_works_through_the_proxy() {
+    let binary = trellis_binary().expect("a binary");
+    let cluster = Cluster::start(&binary, 3).expect("a cluster");
+    let proxy = ProxyProcess::start(&binary, (0..3).map(|node| cluster.address(node)), &[])
+        .expect("a proxy");
+    run_all_clients(proxy.address, proxy.address);
 }
 
 #[test]

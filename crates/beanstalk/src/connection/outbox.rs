@@ -12,20 +12,21 @@ use std::{
     io,
     net::IpAddr,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use bytes::BytesMut;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, Semaphore},
     time::{sleep, sleep_until},
 };
 use trellis_node::{CloseReason, ReplySink, SessionReply};
 use trellis_types::limits;
+use trellis_wire::beanstalk::proxy::Notice;
 
 use super::write_buffer::{BUFFERED_BYTES_MAX, WriteBuffer, WriteChunk, WriteStep};
 use crate::{
@@ -47,6 +48,8 @@ pub(crate) struct Outbox {
     /// A second reference to the socket, so that a hang-up can be checked without locking `state`.
     socket: Weak<Socket>,
     address: Option<IpAddr>,
+    /// The address that a proxy has given for its client. It replaces `address`.
+    proxied_address: OnceLock<IpAddr>,
     state: Mutex<OutboxState>,
     writer_wakeup: Notify,
     /// Wakes the reader when it may submit requests again.
@@ -121,6 +124,7 @@ impl Outbox {
             weak_self: weak_self.clone(),
             socket: Arc::downgrade(&socket),
             address,
+            proxied_address: OnceLock::new(),
             state: Mutex::new(OutboxState {
                 buffer: WriteBuffer::new(socket),
                 unanswered: 0,
@@ -190,6 +194,55 @@ impl Outbox {
     pub(crate) fn on_input_ended(&self) {
         self.state.lock().input_ended = true;
         self.writer_wakeup.notify_one();
+    }
+
+    /// Shows `address` as the worker's address from now on.
+    pub(crate) fn set_proxied_address(&self, address: IpAddr) {
+        self.proxied_address.get_or_init(|| address);
+    }
+
+    /// Sends a line to a proxy, after the replies so far. A heartbeat is dropped if other output is waiting, so that a
+    /// proxy that does not read causes no growth.
+    pub(crate) fn send_notice(&self, notice: &Notice) {
+        let state = self.state.lock();
+        if state.buffer.is_empty() || !matches!(notice, Notice::Heartbeat(_)) {
+            self.write(state, |_, scratch| notice.encode(scratch));
+        }
+    }
+
+    /// Lets `encode` append to the output, writes what the socket accepts, and leaves the rest to the writer.
+    fn write(
+        &self,
+        mut state: MutexGuard<'_, OutboxState>,
+        encode: impl FnOnce(&mut OutboxState, &mut BytesMut),
+    ) {
+        if state.buffer.is_closed() {
+            return;
+        }
+        let written = SCRATCH.with_borrow_mut(|scratch| {
+            scratch.clear();
+            encode(&mut state, scratch);
+            let written = match state.buffer.defer_write(scratch) {
+                true => None,
+                false => Some(state.buffer.flush_with(scratch)),
+            };
+            if scratch.capacity() > SCRATCH_BYTES_MAX {
+                *scratch = BytesMut::new();
+            }
+            written
+        });
+        let wake = match written {
+            // The writer task sends the replies and updates the accounting.
+            None => true,
+            Some(written) => {
+                self.update_accounting(&mut state);
+                written.is_err() || !state.buffer.is_empty() || state.is_finished()
+            }
+        };
+        drop(state);
+        if wake {
+            self.writer_wakeup.notify_one();
+        }
     }
 
     /// Writes buffered replies, fetching their bodies from disk where necessary, until the connection ends.
@@ -330,7 +383,7 @@ impl Outbox {
 
 impl ReplySink for Outbox {
     fn address(&self) -> Option<IpAddr> {
-        self.address
+        self.proxied_address.get().copied().or(self.address)
     }
 
     fn deliver(&self, replies: &mut Vec<SessionReply>) {
@@ -338,40 +391,16 @@ impl ReplySink for Outbox {
         state.unanswered = state.unanswered.saturating_sub(replies.len());
         // Only the last request can have an unbounded reply, so the flag clears when all are answered.
         state.has_unbounded_reply &= state.unanswered > 0;
-        if state.buffer.is_closed() {
-            replies.clear();
-            return;
-        }
-        let written = SCRATCH.with_borrow_mut(|scratch| {
-            scratch.clear();
-            for reply in replies.drain(..) {
+        let replies = replies.drain(..);
+        self.write(state, |state, scratch| {
+            for reply in replies {
                 self.errors.record(&reply);
                 if let SessionReply::Watching(count) = &reply {
                     state.watches.set(*count);
                 }
                 state.buffer.push_reply(reply, scratch);
             }
-            let written = match state.buffer.defer_write(scratch) {
-                true => None,
-                false => Some(state.buffer.flush_with(scratch)),
-            };
-            if scratch.capacity() > SCRATCH_BYTES_MAX {
-                *scratch = BytesMut::new();
-            }
-            written
         });
-        let wake = match written {
-            // The writer task sends the replies and updates the accounting.
-            None => true,
-            Some(written) => {
-                self.update_accounting(&mut state);
-                written.is_err() || !state.buffer.is_empty() || state.is_finished()
-            }
-        };
-        drop(state);
-        if wake {
-            self.writer_wakeup.notify_one();
-        }
     }
 
     fn close(&self, reason: CloseReason) {

@@ -12,9 +12,14 @@ use tokio::{task::yield_now, time::timeout};
 use tokio_util::sync::CancellationToken;
 use trellis_node::SessionRequest;
 use trellis_types::limits;
-use trellis_wire::beanstalk::{DecodeStep, Decoder, ForeignProtocol, ProtocolError, Request};
+use trellis_wire::beanstalk::{
+    DecodeStep, Decoder, ForeignProtocol, ProtocolError, Request, proxy::ProxyMessage,
+};
 
-use super::outbox::{Outbox, WriteEnd};
+use super::{
+    outbox::{Outbox, WriteEnd},
+    proxied::{Proxied, ProxyAction},
+};
 use crate::{
     context::FrontendContext,
     limits::{
@@ -38,17 +43,18 @@ const LARGE_BODY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const UNCOUNTED_INPUT_BYTES: usize = 4 * 1024;
 
 /// A connection that has a session.
-pub(crate) struct Connection<S> {
+pub(crate) struct Connection<B: NodeHandle> {
+    node: B,
     socket: Arc<Socket>,
     outbox: Arc<Outbox>,
-    session: S,
+    session: B::Session,
     /// The client's address, for the log.
     address: Option<IpAddr>,
 }
 
-impl<S> Connection<S> {
+impl<B: NodeHandle> Connection<B> {
     /// Opens a session for a socket. If the node refuses, this logs the reason and closes the socket.
-    pub(crate) fn open<B: NodeHandle<Session = S>>(
+    pub(crate) fn open(
         node: &B,
         socket: Socket,
         address: Option<IpAddr>,
@@ -69,6 +75,7 @@ impl<S> Connection<S> {
         );
         match node.connect(outbox.clone()) {
             Ok(session) => Some(Self {
+                node: node.clone(),
                 socket,
                 outbox,
                 session,
@@ -83,22 +90,28 @@ impl<S> Connection<S> {
 }
 
 /// Serves a connection until it ends or `closed` is canceled.
-pub(crate) async fn serve<S: SessionHandle>(
-    connection: Connection<S>,
+pub(crate) async fn serve<B: NodeHandle>(
+    connection: Connection<B>,
     context: Arc<FrontendContext>,
     closed: CancellationToken,
 ) {
     let Connection {
+        node,
         socket,
         outbox,
         session,
         address,
     } = connection;
+    let mut decoder = Decoder::new(context.body_bytes_max);
+    decoder.allow_hello();
     let reader = Reader {
+        node: &node,
         session: &session,
         socket: &socket,
         outbox: &outbox,
-        decoder: Decoder::new(context.body_bytes_max),
+        decoder,
+        body_bytes_max: context.body_bytes_max,
+        proxied: None,
         read_bytes: READ_BYTES_MIN,
         allocated: 0,
         requests: Vec::new(),
@@ -174,11 +187,15 @@ enum ReadEnd {
 }
 
 /// The half of a connection that reads, decodes and submits.
-struct Reader<'a, S> {
-    session: &'a S,
+struct Reader<'a, B: NodeHandle> {
+    node: &'a B,
+    session: &'a B::Session,
     socket: &'a Socket,
-    outbox: &'a Outbox,
+    outbox: &'a Arc<Outbox>,
     decoder: Decoder,
+    body_bytes_max: u32,
+    /// Set if the client is `trellis proxy`.
+    proxied: Option<Box<Proxied>>,
     /// The buffer space to provide for the next read.
     read_bytes: usize,
     /// The size of the input buffer's allocation, including the part that has been decoded.
@@ -204,17 +221,20 @@ enum DecodeOutcome {
     Full,
     /// `quit` was submitted.
     Quit,
+    /// A proxy has reported the end of its client's input.
+    End,
     /// The client speaks another protocol.
     Foreign(ForeignProtocol),
 }
 
-impl<S: SessionHandle> Reader<'_, S> {
+impl<B: NodeHandle> Reader<'_, B> {
     /// Reads and submits requests until the input ends. After that it returns only if the connection breaks; otherwise
     /// the writer ends the connection once all requests are answered.
     async fn run(mut self) -> ReadEnd {
         loop {
             match self.submit_buffered() {
                 DecodeOutcome::Quit => return ReadEnd::Quit,
+                DecodeOutcome::End => break,
                 DecodeOutcome::Foreign(protocol) => return ReadEnd::Foreign(protocol),
                 DecodeOutcome::Full => {
                     self.count_input();
@@ -233,6 +253,8 @@ impl<S: SessionHandle> Reader<'_, S> {
                 yield_now().await;
             }
             match self.read().await {
+                // A proxy reports the end of its client's input explicitly.
+                Ok(0) if self.proxied.is_some() => return ReadEnd::Broken,
                 Ok(0) => break,
                 Ok(_) => {}
                 Err(_) => return ReadEnd::Broken,
@@ -254,54 +276,72 @@ impl<S: SessionHandle> Reader<'_, S> {
             if available == 0 || !self.session.may_read() {
                 return DecodeOutcome::Full;
             }
-            let mut quit = false;
+            let mut outcome = None;
+            let mut has_hung_up = false;
             let mut has_unbounded_reply = false;
-            let mut replies_expected = 0;
-            let mut needs_input = false;
-            while replies_expected < available && !has_unbounded_reply {
-                match self.decoder.step() {
+            while self.requests.len() < available && !has_unbounded_reply && outcome.is_none() {
+                let request = match self.decoder.step() {
                     DecodeStep::NeedMore => {
-                        needs_input = true;
+                        outcome = Some(DecodeOutcome::NeedMore);
                         break;
                     }
                     DecodeStep::Foreign(protocol) => return DecodeOutcome::Foreign(protocol),
                     DecodeStep::Error { error, counter } => {
-                        self.requests
-                            .push(SessionRequest::Invalid { error, counter });
-                        replies_expected += 1;
+                        SessionRequest::Invalid { error, counter }
                     }
                     DecodeStep::Request(request @ Request::Watch(_))
                         if !self.outbox.may_watch() =>
                     {
-                        self.requests.push(SessionRequest::Invalid {
+                        SessionRequest::Invalid {
                             error: ProtocolError::OutOfMemory,
                             counter: request.stats_counter(),
-                        });
-                        replies_expected += 1;
+                        }
                     }
                     DecodeStep::Request(request) => {
-                        quit = matches!(request, Request::Quit);
+                        outcome = matches!(request, Request::Quit).then_some(DecodeOutcome::Quit);
                         has_unbounded_reply = matches!(request, Request::ListTubes);
-                        self.requests.push(SessionRequest::Beanstalk(request));
-                        if quit {
-                            break;
-                        }
-                        replies_expected += 1;
+                        SessionRequest::Beanstalk(request)
                     }
-                }
+                    DecodeStep::Proxy(message) => match self.on_proxy_message(*message) {
+                        ProxyAction::Submit(request) => request,
+                        action => {
+                            has_hung_up |= matches!(action, ProxyAction::HangUp);
+                            outcome =
+                                matches!(action, ProxyAction::End).then_some(DecodeOutcome::End);
+                            continue;
+                        }
+                    },
+                };
+                self.requests.push(match &mut self.proxied {
+                    Some(proxied) => proxied.number(request),
+                    None => request,
+                });
             }
             if !self.requests.is_empty() {
+                // `quit` has no reply.
+                let has_quit = matches!(outcome, Some(DecodeOutcome::Quit));
+                let replies_expected = self.requests.len() - usize::from(has_quit);
                 self.outbox.on_submit(replies_expected, has_unbounded_reply);
                 self.session.submit(&mut self.requests);
                 self.requests.clear();
             }
-            if quit {
-                return DecodeOutcome::Quit;
+            if has_hung_up {
+                self.session.on_hang_up();
             }
-            if needs_input {
-                return DecodeOutcome::NeedMore;
+            if let Some(outcome) = outcome {
+                return outcome;
             }
         }
+    }
+
+    fn on_proxy_message(&mut self, message: ProxyMessage) -> ProxyAction {
+        let connection = (self.node, self.session, self.outbox);
+        let action =
+            Proxied::on_message(&mut self.proxied, message, connection, self.body_bytes_max);
+        if self.proxied.is_some() {
+            self.decoder.allow_proxy_messages();
+        }
+        action
     }
 
     /// Waits until both the outbox and the session accept more requests.
@@ -325,7 +365,7 @@ impl<S: SessionHandle> Reader<'_, S> {
                 biased;
                 future = &mut future => return Ok(future),
                 is_broken = self.socket.wait_hung_up() => {
-                    if is_broken? {
+                    if is_broken? || self.proxied.is_some() {
                         return Err(io::ErrorKind::ConnectionReset.into());
                     }
                     // A blocked reserve ends now (protocol 1.10). The unread requests are still read and executed

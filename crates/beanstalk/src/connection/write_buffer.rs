@@ -160,6 +160,12 @@ impl WriteBuffer {
     pub(crate) fn push_reply(&mut self, session_reply: SessionReply, scratch: &mut BytesMut) {
         match encode::to_wire(session_reply) {
             EncodedReply::Complete(reply) => self.append(&reply, scratch),
+            EncodedReply::Notice(notice, replies) => {
+                notice.encode(scratch);
+                for reply in replies {
+                    self.push_reply(reply, scratch);
+                }
+            }
             // A body in memory is encoded at once only while little is buffered. Otherwise it stays pinned, so that
             // memory does not fill with copies for a client that is not reading.
             EncodedReply::NeedsBody(pending) => {

@@ -19,10 +19,11 @@ use tokio::{
 };
 use trellis_beanstalk::{Frontend, FrontendSettings, ListenAddress, NodeHandle, SessionHandle};
 use trellis_node::{
-    CloseReason, OpenSessionError, ReplySink, ServingState, SessionReply, SessionRequest,
+    CloseReason, OpenSessionError, ProxyStatus, ReplySink, ServingState, SessionReply,
+    SessionRequest,
 };
-use trellis_types::{IncarnationId, JobId};
-use trellis_wire::beanstalk::Request;
+use trellis_types::{IncarnationId, JobId, ResumeRequest, SessionKey};
+use trellis_wire::beanstalk::{Request, proxy::Heartbeat};
 
 /// Longer than any step of these tests takes, even on a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
@@ -291,6 +292,18 @@ impl FakeSessionState {
 impl NodeHandle for Fixture {
     type Session = FakeSession;
 
+    fn proxy_status(&self) -> (ProxyStatus, Option<String>) {
+        (ProxyStatus::Unsupported, None)
+    }
+
+    fn heartbeat(&self) -> Option<Heartbeat> {
+        None
+    }
+
+    async fn wait_until_proxies_must_leave(&self) {
+        std::future::pending().await
+    }
+
     fn serving_state(&self) -> watch::Receiver<ServingState> {
         self.0.serving_state.subscribe()
     }
@@ -324,6 +337,14 @@ impl NodeHandle for Fixture {
 }
 
 impl SessionHandle for FakeSession {
+    fn make_resumable(&self) {
+        unreachable!("the fixture accepts no proxy");
+    }
+
+    fn resume_request(&self, _: SessionKey, _: ResumeRequest) -> SessionRequest {
+        unreachable!("the fixture accepts no proxy");
+    }
+
     fn submit(&self, requests: &mut Vec<SessionRequest>) {
         self.state.submission_sizes.lock().push(requests.len());
         self.state.requests.lock().append(requests);

@@ -9,7 +9,8 @@ pub(super) fn is_concerned(node: NodeId, entries: &[Entry], outcome: &Outcome) -
         Event::Batch { incarnation, .. } => incarnation.node == node,
         Event::DeferredReply { session, .. }
         | Event::Revoked { session, .. }
-        | Event::TakenOver { session, .. } => session.incarnation.node == node,
+        | Event::TakenOver { session, .. }
+        | Event::Superseded(session) => session.incarnation.node == node,
         Event::Opened(_) | Event::Ended(_) | Event::Retired(_) => true,
     });
     has_event

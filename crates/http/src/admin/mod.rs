@@ -11,5 +11,5 @@ pub(crate) mod metrics;
 pub(crate) mod port;
 mod probes;
 mod queues;
-mod scrape;
+pub(crate) mod scrape;
 pub(crate) mod state;

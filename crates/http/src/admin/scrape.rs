@@ -17,6 +17,9 @@ use trellis_service::Overload;
 
 use super::state::AdminState;
 
+/// The content type of a scrape.
+pub(crate) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
 pub(crate) async fn metrics(State(state): State<AdminState>) -> Response {
     let mut text = String::with_capacity(16 * 1024);
     let mut scrape_registry = Registry::with_prefix("trellis");
@@ -57,6 +60,5 @@ pub(crate) async fn metrics(State(state): State<AdminState>) -> Response {
     if let Err(error) = written {
         tracing::error!(%error, "cannot encode metrics");
     }
-    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], text).into_response()
+    ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response()
 }

@@ -1,13 +1,63 @@
-//! Opens the session of a beanstalkd connection, with a router if the cluster is sharded.
+//! Opens the session of a beanstalkd connection, with a router if the cluster is sharded, and tells proxies
+//! whether to use this node.
 
 use std::sync::Arc;
 
 use trellis_consensus::time;
+use trellis_queue::LEVEL_4;
+use trellis_types::GroupId;
+use trellis_wire::beanstalk::proxy::Heartbeat;
 
 use super::DataPlane;
 use crate::{OpenSessionError, ReplySink, Session, groups::client::connect, session::SessionKind};
 
+/// A node sends heartbeats to proxies until this long after its delivery lease has ended, which is before the leader
+/// suspends it.
+const HEARTBEAT_GRACE_MS: u64 = 500;
+
+/// Whether `trellis proxy` can open or resume a session on this node (ADR 0022).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProxyStatus {
+    /// The feature level is too low.
+    Unsupported,
+    /// The node cannot execute commands now, or is draining and has peers.
+    Unavailable,
+    Available(GroupId, Heartbeat),
+}
+
 impl DataPlane {
+    pub fn proxy_status(&self) -> ProxyStatus {
+        let must_leave = self.0.drain.borrow().is_some() && !self.0.is_single_node();
+        let state = self.with_machine(|machine| (machine.feature_level(), machine.group()));
+        match (state, self.heartbeat()) {
+            _ if must_leave => ProxyStatus::Unavailable,
+            (Some((level, _)), _) if level < LEVEL_4 => ProxyStatus::Unsupported,
+            (Some((_, group)), Some(heartbeat)) => ProxyStatus::Available(group, heartbeat),
+            _ => ProxyStatus::Unavailable,
+        }
+    }
+
+    /// Returns a heartbeat for proxies if this node can execute commands. A delivery lease shows that it hears a valid
+    /// leader, that the leader hears it, and that it applies entries.
+    pub fn heartbeat(&self) -> Option<Heartbeat> {
+        let time = self.cluster_time()?;
+        let recently = time.before_ms(HEARTBEAT_GRACE_MS);
+        self.0
+            .with_sessions(|sessions| sessions.leased_incarnation(recently))?;
+        Some(Heartbeat {
+            time,
+            routing_version: self.0.sharding.version(),
+        })
+    }
+
+    /// Resolves when proxies should move their sessions to another node, because this one has begun to drain.
+    pub async fn wait_until_proxies_must_leave(&self) {
+        self.drain_guard().draining().await;
+        if self.0.is_single_node() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Opens a session for a beanstalkd connection, whose replies go to `sink`. In a sharded cluster, the session gets
     /// a router. Fails if the node is not serving clients or has reached its connection limit.
     pub fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, OpenSessionError> {

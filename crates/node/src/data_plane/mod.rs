@@ -42,6 +42,7 @@ use crate::{
     },
 };
 
+pub use connect::ProxyStatus;
 pub use drain::DrainGuard;
 pub use submit::SubmitError;
 

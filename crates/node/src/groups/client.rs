@@ -106,6 +106,13 @@ impl RouterTask {
         let mut drain_state = self.data_plane.0.drain.subscribe();
         let mut exit_at: Option<Instant> = None;
         loop {
+            // A proxy may already know of a new table, so no request that has arrived may be routed by an older one.
+            let current = table.borrow_and_update().clone();
+            if let Some((_, table)) =
+                current.filter(|(_, table)| table.version != self.router.table_version())
+            {
+                self.router.update_table(table, time::now());
+            }
             let drain = *drain_state.borrow_and_update();
             let next_check = drain.map(|drain| self.advance_drain(drain));
             self.router.draining = self
@@ -139,10 +146,6 @@ impl RouterTask {
                 changed = table.changed() => {
                     if changed.is_err() {
                         return;
-                    }
-                    let current = table.borrow_and_update().clone();
-                    if let Some((_, table)) = current {
-                        self.router.update_table(table, time::now());
                     }
                 }
                 Ok(()) = drain_state.changed() => {}

@@ -69,6 +69,10 @@ impl Router {
     ) {
         match expected {
             ExpectedReply::Discard => {}
+            ExpectedReply::FenceCheck(version) => match reply {
+                SessionReply::Kicked(_) => self.fence_checked_version = version,
+                _ => self.close(CloseReason::Fenced),
+            },
             ExpectedReply::Reply(number) => {
                 self.in_flight = self.in_flight.saturating_sub(1);
                 let Some(index) = self.slot_index(number) else {
@@ -151,6 +155,9 @@ impl Router {
 
     /// Updates the set of jobs that the client has reserved.
     pub(super) fn track_reservations(&mut self, index: usize, reply: &SessionReply) {
+        if let SessionReply::Resumed(resumed) = reply {
+            self.reserved_jobs.extend(&resumed.jobs);
+        }
         let SessionRequest::Beanstalk(command) = &self.slots[index].request else {
             return;
         };
@@ -256,7 +263,7 @@ impl Router {
                 }
                 // The session's tube references ended with it.
                 ExpectedReply::DropReference(number) => self.on_reference_dropped(number),
-                ExpectedReply::Discard => {}
+                ExpectedReply::FenceCheck(_) | ExpectedReply::Discard => {}
             }
         }
         self.retry_unconfirmed(group, retry_at);

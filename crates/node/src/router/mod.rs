@@ -26,6 +26,7 @@ mod messages;
 mod pending;
 mod plan;
 mod reserve;
+mod resumable;
 #[cfg(test)]
 mod tests;
 
@@ -44,7 +45,7 @@ use self::{
     pending::{Confirmation, MultiGroupReserve},
 };
 use crate::{
-    CloseReason, SessionReply, SessionRequest, TubeRefChange, request::RequestStats,
+    CloseReason, SessionReply, SessionRequest, TubeRefChange, WriteTag, request::RequestStats,
     spare_capacity::SpareCapacity as _,
 };
 
@@ -118,6 +119,8 @@ pub(crate) struct Router {
     quiet_since: Option<Instant>,
     /// While the node drains: the number and time of the latest poll for the client's reservations.
     reservations_poll: Option<(u64, Instant)>,
+    /// The latest version of the routing table that is known to precede any attempt to resume this session.
+    fence_checked_version: u64,
     closed: bool,
     last_poll_number: u64,
     actions: Vec<RouterAction>,
@@ -126,6 +129,8 @@ pub(crate) struct Router {
 /// A request whose reply has not been sent to the client yet.
 struct Slot {
     request: SessionRequest,
+    /// Set for a write of a resumable session.
+    tag: Option<Box<WriteTag>>,
     state: RouteState,
     /// When the request was first started. Retries do not reset this.
     started_at: Option<Instant>,
@@ -161,6 +166,8 @@ enum ExpectedReply {
     Reserve,
     /// One group's part of a combined reply.
     Part(u64),
+    /// The home group's confirmation that the session was not resumed before this version of the routing table.
+    FenceCheck(u64),
     /// A reply that nothing waits for.
     Discard,
 }
@@ -217,6 +224,7 @@ impl Router {
             closing: None,
             quiet_since: None,
             reservations_poll: None,
+            fence_checked_version: 0,
             closed: false,
             last_poll_number: 0,
             actions: Vec::new(),
@@ -224,6 +232,10 @@ impl Router {
         router.open(home);
         router.open(owner);
         router
+    }
+
+    pub(crate) fn table_version(&self) -> u64 {
+        self.table.version
     }
 
     pub(crate) fn take_actions(&mut self) -> Vec<RouterAction> {
@@ -257,12 +269,11 @@ impl Router {
             return;
         }
         self.record_activity(now);
-        self.bytes += requests
-            .iter()
-            .map(SessionRequest::memory_bytes)
-            .sum::<usize>();
-        self.slots.extend(requests.into_iter().map(|request| Slot {
+        let requests = requests.into_iter().map(SessionRequest::untag);
+        let requests = requests.inspect(|(_, request)| self.bytes += request.memory_bytes());
+        self.slots.extend(requests.map(|(tag, request)| Slot {
             request,
+            tag,
             state: RouteState::Queued(None),
             started_at: None,
             sent_at: None,

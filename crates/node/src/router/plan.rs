@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use trellis_types::{Seconds, TubeName, limits};
+use trellis_types::{ResumeRefusal, Seconds, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
 use super::{
@@ -30,7 +30,9 @@ impl Router {
         let plan = self.plan(index, now);
         let may_start = match &plan {
             Plan::Send(group, _) => {
-                !self.is_blocked(index) && (self.in_flight == 0 || self.active_group == *group)
+                !self.is_blocked(index)
+                    && (self.in_flight == 0 || self.active_group == *group)
+                    && self.check_fence(index, *group)
             }
             Plan::Reply(_) => !self.is_blocked(index),
             _ => index == 0,
@@ -47,12 +49,16 @@ impl Router {
         let number = self.first_number + index as u64;
         let state = match plan {
             Plan::Reply(reply) => RouteState::Done(reply),
+            Plan::Send(group, _) if self.may_have_run_elsewhere(index, group) => {
+                RouteState::Done(SessionReply::NotResumed(ResumeRefusal::OtherGroup))
+            }
             Plan::Send(group, request) => {
                 if waited >= self.group_timeout
                     && !may_keep_waiting(&self.slots[index].request, waited)
                 {
                     RouteState::Done(timeout_reply(&request))
                 } else {
+                    let request = self.numbered(index, group, request);
                     self.send(group, request, ExpectedReply::Reply(number));
                     self.slots[index].sent_at = Some(now);
                     (self.in_flight, self.active_group) = (self.in_flight + 1, group);
@@ -145,7 +151,10 @@ impl Router {
             SessionRequest::Invalid { error, .. } => {
                 return Plan::Reply(SessionReply::Invalid(*error));
             }
-            SessionRequest::Command(_) | SessionRequest::Routed(_) | SessionRequest::TubeRef(_) => {
+            SessionRequest::Command(_)
+            | SessionRequest::Routed(_)
+            | SessionRequest::TubeRef(_)
+            | SessionRequest::Numbered(..) => {
                 return Plan::Send(self.home, request.clone());
             }
         };

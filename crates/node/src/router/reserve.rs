@@ -287,7 +287,11 @@ impl Router {
         }
         let request = SessionRequest::Beanstalk(Request::ReserveWithTimeout(Seconds(0)));
         let request = self.with_tubes(&request, self.watched_in(group));
-        self.send(group, request, ExpectedReply::Reserve);
+        self.send(
+            group,
+            self.numbered(0, group, request),
+            ExpectedReply::Reserve,
+        );
         self.slots[0].sent_at = Some(now);
     }
 

@@ -15,7 +15,8 @@ use super::{
     pipeline::{RequestState, RevokeOutcome},
 };
 use crate::{
-    CloseReason, DeliveredMessage, SessionReply, SessionRequest, throttle::is_other_work_recent,
+    CloseReason, DeliveredMessage, ResumedSession, SessionReply, SessionRequest,
+    throttle::is_other_work_recent,
 };
 
 /// The context in which the events of a log entry are processed.
@@ -54,6 +55,11 @@ impl SessionTable {
                 Event::DeferredReply { session, reply } => {
                     if self.phase == Phase::Open(session.incarnation) {
                         self.on_wait_ended(session.connection, reply, entry);
+                    }
+                }
+                Event::Superseded(session) => {
+                    if self.phase == Phase::Open(session.incarnation) {
+                        self.close(session.connection, Some(CloseReason::Fenced));
                     }
                 }
                 Event::Revoked { session, job } | Event::TakenOver { session, job } => {
@@ -174,6 +180,9 @@ impl SessionTable {
                     }
                     Err(_) => {}
                 }
+            }
+            CommandStatus::Reply(CommandReply::Fenced) => {
+                return self.close(id, Some(CloseReason::Fenced));
             }
             CommandStatus::Reply(CommandReply::ReservedBy(holder)) => {
                 session.await_holder(index, *holder, &mut self.outbound);
@@ -339,7 +348,19 @@ fn to_session_reply(command_reply: &CommandReply, entry: &AppliedEntry<'_>) -> S
             ),
             other => SessionReply::Managed(Box::new(other.clone())),
         },
-        // The first answers only internal items. The second means that the command had no effect.
-        CommandReply::TubeRefUpdated | CommandReply::Undecodable => SessionReply::InternalError,
+        CommandReply::Resumed(resumed) => {
+            let replies = resumed.replies.iter();
+            SessionReply::Resumed(Box::new(ResumedSession {
+                replies: replies
+                    .map(|reply| to_session_reply(reply, entry))
+                    .collect(),
+                jobs: resumed.jobs.clone(),
+            }))
+        }
+        CommandReply::NotResumed(refusal) => SessionReply::NotResumed(*refusal),
+        // The first answers only internal items. The others mean that the command had no effect.
+        CommandReply::TubeRefUpdated | CommandReply::Fenced | CommandReply::Undecodable => {
+            SessionReply::InternalError
+        }
     }
 }

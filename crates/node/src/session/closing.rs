@@ -9,7 +9,9 @@ use std::{sync::Arc, time::Instant};
 
 use trellis_types::{ConnectionId, IncarnationId, SessionId};
 
-use super::{Phase, SessionTable, table::PendingCloses};
+#[cfg(feature = "model")]
+use super::table::PendingCloses;
+use super::{Phase, SessionTable};
 use crate::{CloseReason, reply_queue::ReplyQueue};
 
 impl SessionTable {

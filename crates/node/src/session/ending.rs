@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use trellis_types::ConnectionId;
+use trellis_types::{ConnectionId, limits};
 
 use super::{
     SessionKind, SessionTable,
@@ -21,6 +21,8 @@ enum EndCause {
     Disconnected,
     /// The client is not at fault and may still be working, so the reservations are orphaned where that is supported.
     ByCluster,
+    /// The connection from a proxy broke. The reservations are orphaned briefly, so that the proxy can resume them.
+    Detached,
 }
 
 impl SessionTable {
@@ -39,6 +41,18 @@ impl SessionTable {
     /// Ends a session that its owner has dropped through no fault of the client.
     pub(crate) fn abandon(&mut self, id: ConnectionId) {
         self.end_session(id, None, EndCause::ByCluster);
+    }
+
+    /// Records that the session's client is a proxy (ADR 0022).
+    pub(crate) fn make_resumable(&mut self, id: ConnectionId) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.is_resumable = true;
+        }
+    }
+
+    /// Ends a session whose proxy has disconnected without reporting that the client has gone.
+    pub(crate) fn detach(&mut self, id: ConnectionId) {
+        self.end_session(id, Some(CloseReason::Fenced), EndCause::Detached);
     }
 
     /// Ends a session. If there is a `reason`, the frontend receives it after the replies that are ready.
@@ -79,7 +93,7 @@ impl SessionTable {
             }
         }
         let mut remove_ref = |tube, kind| match cause {
-            EndCause::ByCluster => self.outbound.abandon_tube_ref(tube, kind),
+            EndCause::ByCluster | EndCause::Detached => self.outbound.abandon_tube_ref(tube, kind),
             EndCause::Finished | EndCause::Disconnected => {
                 self.outbound.remove_tube_ref(tube, kind)
             }
@@ -99,14 +113,22 @@ impl SessionTable {
         self.undelivered_message_queues
             .extend(session.withheld_lease_queue());
         if session.is_replicated {
-            let orphans = cause == EndCause::ByCluster
-                && session.kind != SessionKind::Api
-                && self.orphans_reservations();
+            let orphans = session.kind != SessionKind::Api && self.orphans_reservations();
+            let orphan_ms = match cause {
+                EndCause::Finished | EndCause::Disconnected => 0,
+                EndCause::Detached => limits::RESUMABLE_GRACE_MS,
+                // Zero would also delete the session's record.
+                EndCause::ByCluster if session.is_resumable => {
+                    self.orphan_ms.max(limits::RESUMABLE_GRACE_MS)
+                }
+                EndCause::ByCluster if orphans => self.orphan_ms,
+                EndCause::ByCluster => 0,
+            };
             let pending = PendingItem::CloseSession {
                 connection: id,
                 undelivered: session.undelivered(&self.delivery),
-                lost: cause == EndCause::Disconnected,
-                orphan_ms: if orphans { self.orphan_ms } else { 0 },
+                lost: matches!(cause, EndCause::Disconnected | EndCause::Detached),
+                orphan_ms,
             };
             if self.may_defer_close(&session) {
                 self.outbound.batches.defer(pending);

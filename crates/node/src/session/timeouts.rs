@@ -5,6 +5,8 @@
 //!   resent.
 //! - A read fails, and the session stays open.
 //! - A blocked reserve, or a reply that is waiting for the delivery lease, is not affected.
+//!
+//! A resumable session is closed instead of getting an error, so that its proxy tries another node (ADR 0022).
 
 use std::time::Instant;
 
@@ -61,6 +63,12 @@ impl SessionTable {
             };
             match session.first_timed_out(cutoff, &self.outbound.batches) {
                 TimedOutRequest::None => {}
+                TimedOutRequest::Read if session.slots[0].holder.is_some() => {
+                    // This is a claim, and the log has already shown that another session had the job.
+                    session.slots[0].state = RequestState::Done(SessionReply::NotFound);
+                    to_drive.push(id);
+                }
+                _ if session.is_resumable => self.close(id, Some(CloseReason::OutcomeUnknown)),
                 TimedOutRequest::Sent(index) => {
                     // An API session gets only the close reason, because its frontend takes `InternalError` to mean
                     // that the command had no effect.
@@ -72,12 +80,7 @@ impl SessionTable {
                     self.close(id, Some(CloseReason::OutcomeUnknown));
                 }
                 TimedOutRequest::Read => {
-                    // A claim gets `NOT_FOUND`, because the log has already shown that another session had the job.
-                    let reply = match session.slots[0].holder {
-                        Some(_) => SessionReply::NotFound,
-                        None => SessionReply::InternalError,
-                    };
-                    session.slots[0].state = RequestState::Done(reply);
+                    session.slots[0].state = RequestState::Done(SessionReply::InternalError);
                     to_drive.push(id);
                 }
                 TimedOutRequest::Unsent(index) => {

@@ -54,6 +54,10 @@ impl Machine {
                 self.incarnations == rebuilt.incarnations,
             ),
             (
+                "the indexes of the resumable sessions differ from their records",
+                self.resumable == rebuilt.resumable,
+            ),
+            (
                 "the timers differ from the state that they are derived from",
                 self.timers == rebuilt.timers,
             ),

@@ -35,7 +35,7 @@ use trellis_types::{Epoch, IncarnationId, JobId, NodeId, TubeName, limits};
 
 use self::state::{
     Counts, DeadLetterIndex, DedupTable, DocumentTable, EntryReport, IncarnationState, Jobs,
-    MessageGroup, NameMap, Reservation, Timers, Tubes,
+    MessageGroup, NameMap, Reservation, ResumableTable, Timers, Tubes,
 };
 use crate::{
     Change, Key, LEVEL_3, LEVEL_4, MetaRow, Outcome, RoutingTable, TubeId, WorkerInfo,
@@ -69,6 +69,7 @@ pub struct Machine {
     highest_epochs: BTreeMap<NodeId, Epoch>,
     /// The open incarnations. A node has at most one, with its highest epoch.
     incarnations: BTreeMap<IncarnationId, IncarnationState>,
+    resumable: ResumableTable,
     timers: Timers,
     counts: Counts,
     /// The optional attributes of messages in managed queues. A job of a plain tube has none.
@@ -137,6 +138,7 @@ impl Machine {
             tube_ids: NameMap::default(),
             highest_epochs: BTreeMap::new(),
             incarnations: BTreeMap::new(),
+            resumable: ResumableTable::default(),
             timers: Timers::default(),
             counts: Counts::default(),
             attributes: BTreeMap::new(),

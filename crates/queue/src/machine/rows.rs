@@ -4,7 +4,7 @@ use trellis_types::{IncarnationId, NodeId, SessionId};
 
 use super::{Machine, state::Job};
 use crate::{
-    IncarnationRow, JobRow, Key, Row, WorkerRow,
+    IncarnationRow, JobRow, Key, ResumableRow, Row, WorkerRow,
     managed::{
         AttributesRow, CountersRow, DedupRow, DocumentRow, HistorySegmentRow, QueueRow, Resolution,
         TimeSeriesRow,
@@ -36,6 +36,7 @@ impl Machine {
                 let worker = self.session(session)?.worker.clone()?;
                 Some(Row::Worker(WorkerRow { session, worker }))
             }
+            Key::Resumable(key) => self.resumable.get(key).map(resumable_row),
             Key::Routing => self.routing.clone().map(Row::Routing),
         }
     }
@@ -69,6 +70,7 @@ impl Machine {
             .chain(jobs)
             .chain(blocked_reserves)
             .chain(workers)
+            .chain(self.resumable.values().map(resumable_row))
             .chain(self.managed_rows())
             .chain(self.routing.clone().map(Row::Routing))
     }
@@ -131,6 +133,7 @@ impl Machine {
             Key::HistorySegment(number) => Row::HistorySegment(Box::new(self.segment_row(number)?)),
             Key::Meta
             | Key::Worker(_)
+            | Key::Resumable(_)
             | Key::Tube(_)
             | Key::Job(_)
             | Key::Incarnation(_)
@@ -182,4 +185,8 @@ impl Machine {
             segment,
         })
     }
+}
+
+fn resumable_row(record: &ResumableRow) -> Row {
+    Row::Resumable(Box::new(record.clone()))
 }

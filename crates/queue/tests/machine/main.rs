@@ -17,6 +17,7 @@ mod queues;
 mod random;
 mod reference_model;
 mod replay;
+mod resumable;
 mod seeded_bugs;
 mod settling;
 mod suspension;

@@ -11,7 +11,7 @@ use prost::{
 use trellis_queue::{BatchItem, Command, UndeliveredJobs};
 use trellis_types::{ConnectionId, JobId, Priority, Seconds, TubeName};
 
-use super::{managed, worker};
+use super::{managed, resumable, worker};
 use crate::pb;
 
 /// Encodes one item, without the tag and length that precede it in a batch.
@@ -28,7 +28,7 @@ pub(super) fn encoded_len(item: &BatchItem) -> usize {
         let command_bytes = command_len(&item.command);
         length.0 += key_len(field) + encoded_len_varint(command_bytes as u64) + command_bytes;
     }
-    length.uint(IS_CLAIM_FIELD, is_claim(item).into());
+    write_wrappers(&item.command, &mut length);
     length.0
 }
 
@@ -39,14 +39,22 @@ pub(super) fn encode_into(item: &BatchItem, buffer: &mut BytesMut) {
         encode_varint(command_len(&item.command) as u64, buffer);
         write_fields(&item.command, buffer);
     }
-    buffer.uint(IS_CLAIM_FIELD, is_claim(item).into());
+    write_wrappers(&item.command, buffer);
 }
 
-/// The number of the protobuf field that marks a command as a claim.
-const IS_CLAIM_FIELD: u32 = 25;
-
-fn is_claim(item: &BatchItem) -> bool {
-    matches!(item.command, Command::Claim(_))
+/// Writes the fields of an item that stand for [`Command::Claim`] and [`Command::Numbered`].
+fn write_wrappers(command: &Command, out: &mut impl FieldWriter) {
+    match command {
+        Command::Claim(_) => out.uint(25, 1),
+        Command::Numbered(numbered) => {
+            write_wrappers(&numbered.command, out);
+            out.bytes(
+                27,
+                &resumable::encode_write_number(numbered).encode_to_vec(),
+            );
+        }
+        _ => {}
+    }
 }
 
 fn command_len(command: &Command) -> usize {
@@ -82,7 +90,9 @@ fn field_number(command: &Command) -> Option<u32> {
         Command::ReplaceDocument(_) => 22,
         Command::Identify(_) => 23,
         Command::KeepPause(_) => 24,
+        Command::Resume(_) => 26,
         Command::Claim(command) => return field_number(command),
+        Command::Numbered(numbered) => return field_number(&numbered.command),
         Command::Undecodable => return None,
     })
 }
@@ -168,6 +178,7 @@ fn write_fields(command: &Command, out: &mut impl FieldWriter) {
             out.uint(4, *keep_ms);
         }
         Command::Claim(command) => write_fields(command, out),
+        Command::Numbered(numbered) => write_fields(&numbered.command, out),
         Command::KeepPause(tube) => out.bytes(1, tube.as_str().as_bytes()),
         // The remaining commands use the generated encoders. Their bodies are reference-counted, so the conversion does
         // not copy them.
@@ -179,6 +190,7 @@ fn write_fields(command: &Command, out: &mut impl FieldWriter) {
         Command::Bulk(bulk) => out.message(&pb::BulkCommand::from(&**bulk)),
         Command::ReplaceDocument(replace) => out.message(&pb::ReplaceDocument::from(&**replace)),
         Command::Identify(worker) => out.message(&worker::encode(worker)),
+        Command::Resume(resume) => out.message(&resumable::encode_resume(resume)),
         Command::CancelReserve | Command::Undecodable => {}
     }
 }
@@ -249,6 +261,10 @@ pub(super) fn decode(raw: Bytes) -> BatchItem {
                 .map(|command| match item.is_claim {
                     true => Command::Claim(Box::new(command)),
                     false => command,
+                })
+                .and_then(|command| match item.write_number {
+                    Some(write) => resumable::decode_numbered(write, command),
+                    None => Some(command),
                 })
                 .unwrap_or(Command::Undecodable),
         },
@@ -334,6 +350,7 @@ fn decode_command(command: pb::batch_item::Command) -> Option<Command> {
         },
         Proto::KeepPause(keep) => Command::KeepPause(decode_tube_name(&keep.tube)?),
         Proto::Identify(worker) => Command::Identify(worker::decode(worker)?),
+        Proto::Resume(resume) => Command::Resume(Box::new(resumable::decode_resume(resume)?)),
         Proto::SetQueue(set) => Command::SetQueue(Box::new(managed::decode_set_queue(set)?)),
         Proto::DropQueue(drop) => Command::DropQueue(Box::new(managed::decode_drop_queue(drop)?)),
         Proto::Send(send) => Command::Send(Box::new(managed::decode_send(send)?)),
@@ -357,6 +374,8 @@ fn decode_tube_name(raw: &[u8]) -> Option<TubeName> {
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, prelude::*};
+    use trellis_queue::{NumberedCommand, Protocol, ResumeCommand, WorkerInfo};
+    use trellis_types::{ResumeRequest, SessionKey, Timestamp, WriteNumber};
 
     use super::*;
 
@@ -439,6 +458,28 @@ mod tests {
         }
 
         #[test]
+        fn the_commands_of_resumable_sessions_round_trip(
+            command in any_command(),
+            [high, low, number, first_unanswered, time]: [u64; 5],
+            has_jobs: bool,
+        ) {
+            prop_assume!(command != Command::Undecodable);
+            let (key, time) = (SessionKey([high, low]), Timestamp(time));
+            let write = WriteNumber { number, first_unanswered, time };
+            let request = ResumeRequest { generation: number, first_unanswered, time, has_jobs, has_hung_up: !has_jobs };
+            let worker = WorkerInfo::from_address(Protocol::Beanstalk, "::1".to_owned());
+            for command in [
+                Command::Numbered(Box::new(NumberedCommand { key, write, command })),
+                Command::Resume(Box::new(ResumeCommand { key, request, worker })),
+            ] {
+                let item = BatchItem { connection: ConnectionId(1), command };
+                let raw = encode_item(&item);
+                prop_assert_eq!(raw.len(), encoded_len(&item));
+                prop_assert_eq!(decode(raw), item);
+            }
+        }
+
+        #[test]
         fn decoding_random_bytes_does_not_panic(raw in vec(any::<u8>(), 0..200)) {
             decode(raw.into());
         }
@@ -453,7 +494,7 @@ mod tests {
         let raw = pb::BatchItem {
             connection: 9,
             command: Some(pb::batch_item::Command::Put(put)),
-            is_claim: false,
+            ..Default::default()
         };
         let item = decode(raw.encode_to_vec().into());
         assert_eq!(
@@ -471,7 +512,7 @@ mod tests {
         let raw = pb::BatchItem {
             connection: 9,
             command: Some(reserve),
-            is_claim: false,
+            ..Default::default()
         };
         assert_eq!(
             decode(raw.encode_to_vec().into()).command,

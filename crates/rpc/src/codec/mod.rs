@@ -7,6 +7,7 @@ pub mod history;
 mod item;
 mod leader;
 mod managed;
+mod resumable;
 mod routing;
 mod row;
 mod worker;

@@ -11,7 +11,7 @@ use trellis_types::{
     TubeName,
 };
 
-use super::{RowError, decode_routing_table, history, managed, worker};
+use super::{RowError, decode_routing_table, history, managed, resumable, worker};
 use crate::pb::{self, job_row::State, row::Row as Proto};
 
 pub fn encode_row(row: &Row) -> Vec<u8> {
@@ -56,6 +56,7 @@ fn to_proto(row: &Row) -> pb::Row {
             session: Some(row.session.into()),
             worker: Some(worker::encode(&row.worker)),
         }),
+        Row::Resumable(row) => Proto::Resumable(resumable::encode_row(row)),
         Row::Routing(table) => Proto::Routing((&**table).into()),
     };
     pb::Row { row: Some(row) }
@@ -146,6 +147,9 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, RowError> {
             session: decode_session(row.session)?,
             worker: require_known(row.worker.and_then(worker::decode))?,
         }),
+        Proto::Resumable(row) => {
+            Row::Resumable(Box::new(require_known(resumable::decode_row(row))?))
+        }
         Proto::Routing(table) => {
             Row::Routing(Box::new(require_known(decode_routing_table(table))?))
         }

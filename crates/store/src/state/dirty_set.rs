@@ -354,6 +354,7 @@ impl PersistedIds {
             Key::HistorySegment(number) => exists || number < self.next_sequence,
             Key::Meta
             | Key::Worker(_)
+            | Key::Resumable(_)
             | Key::Incarnation(_)
             | Key::Job(_)
             | Key::Queue(_)

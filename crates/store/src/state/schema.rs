@@ -8,7 +8,7 @@ use std::ops::Range;
 use rocksdb::{BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Options};
 use trellis_queue::{Key, Machine, managed::Resolution};
 use trellis_rpc::codec::append_row;
-use trellis_types::JobId;
+use trellis_types::{JobId, SessionKey};
 
 use crate::options::StateOptions;
 
@@ -134,6 +134,7 @@ pub(super) fn locate_row(key: Key) -> (&'static str, DbKey) {
             ];
             (QUEUES_CF, DbKey::numbers(&parts))
         }
+        Key::Resumable(SessionKey([high, low])) => (QUEUES_CF, DbKey::numbers(&[11, high, low])),
     }
 }
 

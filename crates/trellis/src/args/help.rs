@@ -11,7 +11,7 @@ use super::Cli;
 
 /// The headings of `trellis --help` and their commands.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
-    ("Run Trellis", &["local", "serve", "config"]),
+    ("Run Trellis", &["local", "serve", "proxy", "config"]),
     (
         "Use queues",
         &[

@@ -23,7 +23,7 @@ const READ_ONLY: &str = "status, top, health, completions, config check, config 
     group list, backup info, backup list, backup verify, upgrade check, webhooks list, token list";
 
 /// Commands that start or reconfigure nodes, or that a healthy node never refuses.
-const EXEMPT: &str = "serve, local, idle, restore, recover, rebuild, drain, scale, snapshot, upgrade finish, member add, \
+const EXEMPT: &str = "serve, local, proxy, idle, restore, recover, rebuild, drain, scale, snapshot, upgrade finish, member add, \
     member unbind, group add, group replace, outgoing pause, outgoing resume";
 
 /// Command lines that would change something without `--dry-run`.

@@ -14,10 +14,11 @@ use trellis_types::limits;
 
 use super::{Config, ConfigError, LoadedConfig};
 use crate::{args::ServeArgs, exit::Failure, memory};
+pub(crate) use checks::parse_listen;
 use checks::{
     check_distinct, check_filter, check_host_port, check_name, check_peer_address,
-    check_peer_listen, check_seconds, check_user, host_name, in_range, min_node_lease_ms,
-    parse_listen, quoted, resolve_address,
+    check_peer_listen, check_seconds, check_user, host_name, in_range, min_node_lease_ms, quoted,
+    resolve_address,
 };
 
 pub(crate) use api::{AdfPortSettings, ApiPortSettings};

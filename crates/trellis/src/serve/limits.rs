@@ -8,7 +8,7 @@ const RESERVED_DESCRIPTORS: usize = 1_024;
 
 /// Tries to raise the soft limit on file descriptors to the hard limit. Returns the resulting limit, or `None` if it is
 /// unlimited.
-pub(super) fn raise_descriptor_limit() -> Option<usize> {
+pub(crate) fn raise_descriptor_limit() -> Option<usize> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {

@@ -176,7 +176,7 @@ mod tests {
                 sources: Vec::new(),
             };
             let settings = Settings::check(&output).expect("valid settings");
-            telemetry::init_logging(&settings, None);
+            telemetry::init_logging(&settings.log, settings.log_json, None);
             install_failure_hooks();
             let barrier = Barrier::new(THREADS);
             thread::scope(|scope| {

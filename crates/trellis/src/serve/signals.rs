@@ -52,6 +52,6 @@ impl Signals {
 }
 
 /// Waits for SIGTERM, SIGINT or SIGHUP.
-pub(super) async fn wait_for_stop_signal(signals: &mut Signals) {
+pub(crate) async fn wait_for_stop_signal(signals: &mut Signals) {
     while signals.next().await != SignalAction::Stop {}
 }

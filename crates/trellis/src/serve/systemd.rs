@@ -12,13 +12,13 @@ use std::{
 
 /// The notification socket of the service manager. Without a socket, nothing is sent.
 #[derive(Clone)]
-pub(super) struct SystemdNotifier {
+pub(crate) struct SystemdNotifier {
     socket: Option<Arc<(UnixDatagram, SocketAddr)>>,
 }
 
 impl SystemdNotifier {
     /// Uses the socket that `NOTIFY_SOCKET` names, if it is set.
-    pub(super) fn from_env() -> Self {
+    pub(crate) fn from_env() -> Self {
         let name = env::var("NOTIFY_SOCKET").unwrap_or_default();
         Self::new(&name)
     }
@@ -43,19 +43,19 @@ impl SystemdNotifier {
     ///
     /// This does not mean that the node serves clients. It may still be waiting for its cluster, or be quarantined, and
     /// neither wait has a time limit.
-    pub(super) fn notify_ready(&self) {
+    pub(crate) fn notify_ready(&self) {
         static WATCHDOG: Once = Once::new();
         self.send("READY=1");
         WATCHDOG.call_once(|| drop(tokio::spawn(self.clone().ping_watchdog())));
     }
 
     /// Extends the unit's `TimeoutStopSec`, which does not account for `drain_timeout_s`.
-    pub(super) fn extend_stop_timeout(&self, limit: Duration) {
+    pub(crate) fn extend_stop_timeout(&self, limit: Duration) {
         self.send(&format!("EXTEND_TIMEOUT_USEC={}", limit.as_micros()));
     }
 
     /// Reports that the node has stopped and the process is about to exit.
-    pub(super) fn notify_stopping(&self) {
+    pub(crate) fn notify_stopping(&self) {
         self.send("STOPPING=1");
     }
 

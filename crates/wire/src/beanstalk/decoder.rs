@@ -10,6 +10,7 @@ use trellis_types::limits::LINE_BYTES_MAX;
 use super::{
     ForeignProtocol, ProtocolError, Request, StatsCounter,
     parser::{self, ParsedLine, PutHeader},
+    proxy::ProxyMessage,
 };
 
 /// A body of at least this size is returned as a slice of the read buffer. A smaller one is copied, because that is
@@ -29,6 +30,17 @@ pub struct Decoder {
     /// The number of consecutive empty lines so far, or `None` once a line has parsed as a command. Other protocols are
     /// detected only until then, because the body of a later, malformed put may contain anything.
     leading_empty_lines: Option<u8>,
+    proxy_lines: ProxyLines,
+}
+
+/// Which lines of `trellis proxy` are recognized. The others are unknown commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ProxyLines {
+    None,
+    /// Only a hello, and only as the next line.
+    Hello,
+    /// All except a hello.
+    AfterHello,
 }
 
 /// The result of [`Decoder::step`].
@@ -42,6 +54,8 @@ pub enum DecodeStep {
         /// The `stats` counter that the command increments despite the error.
         counter: Option<StatsCounter>,
     },
+    /// A line from `trellis proxy`. This occurs only after [`Decoder::allow_hello`].
+    Proxy(Box<ProxyMessage>),
     /// The client uses another protocol. All further input is discarded.
     Foreign(ForeignProtocol),
     /// The buffer holds no complete request, so the caller must feed more bytes.
@@ -70,7 +84,18 @@ impl Decoder {
             state: State::Line { scanned: 0 },
             body_bytes_max,
             leading_empty_lines: Some(0),
+            proxy_lines: ProxyLines::None,
         }
+    }
+
+    /// Recognizes [`ProxyMessage::Hello`] if it is the next line.
+    pub fn allow_hello(&mut self) {
+        self.proxy_lines = ProxyLines::Hello;
+    }
+
+    /// Recognizes the other [`ProxyMessage`]s from now on.
+    pub fn allow_proxy_messages(&mut self) {
+        self.proxy_lines = ProxyLines::AfterHello;
     }
 
     /// Appends bytes received from the client.
@@ -123,9 +148,25 @@ impl Decoder {
                             };
                             return DecodeStep::NeedMore;
                         }
+                        if self.proxy_lines == ProxyLines::Hello {
+                            self.proxy_lines = ProxyLines::None;
+                        }
                         self.state = State::LongLine { after_cr: false };
                         continue;
                     };
+                    if self.proxy_lines != ProxyLines::None {
+                        let expects_hello = self.proxy_lines == ProxyLines::Hello;
+                        if expects_hello {
+                            self.proxy_lines = ProxyLines::None;
+                        }
+                        if let Some(message) = ProxyMessage::parse(&window[..length])
+                            && matches!(message, ProxyMessage::Hello { .. }) == expects_hello
+                        {
+                            self.buffer.advance(length + 2);
+                            self.state = State::Line { scanned: 0 };
+                            return DecodeStep::Proxy(Box::new(message));
+                        }
+                    }
                     let line = parser::parse(&window[..length]);
                     if let Some(empty_lines) = self.leading_empty_lines {
                         if let Some(foreign) =

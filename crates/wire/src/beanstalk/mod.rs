@@ -4,6 +4,7 @@
 //! [`client::ReplyDecoder`]. See protocol 1 to 3, 5 and 7.1.
 
 pub mod client;
+pub mod proxy;
 pub mod yaml;
 
 mod decimal;

@@ -1,4 +1,4 @@
-//! Starts a Trellis cluster with `trellis local`.
+//! Starts a Trellis cluster with `trellis local`, and `trellis proxy`.
 
 use std::path::Path;
 
@@ -53,6 +53,26 @@ impl Server {
         for setting in settings {
             command.args(["--set", setting]);
         }
+        server.spawn(command)?;
+        server.wait_until_ready()
+    }
+
+    /// Starts a proxy for the node at `target`.
+    pub(crate) fn trellis_proxy(
+        program: &Path,
+        target: &str,
+        launcher: &Launcher,
+    ) -> anyhow::Result<Self> {
+        let port = free_ports(1)?;
+        let mut server = Self::new("trellis proxy", launcher, Protocol::Beanstalk, &[port])?;
+        let mut command = launcher.command(program);
+        command.args([
+            "proxy",
+            "--listen",
+            &format!("127.0.0.1:{port}"),
+            "--to",
+            target,
+        ]);
         server.spawn(command)?;
         server.wait_until_ready()
     }

@@ -18,7 +18,7 @@ use super::patterns::{BODY_BYTES, FrameworkClient, Pattern};
 use crate::servers::{Server, WorkDir};
 use crate::table;
 
-const DEFAULT_SECONDS: f64 = 1.0;
+pub(super) const DEFAULT_SECONDS: f64 = 1.0;
 const CLIENT_COUNTS: [usize; 2] = [1, 8];
 /// The number of operations over which log entries and read indexes are counted.
 const COUNTED_OPERATIONS: usize = 100;
@@ -103,12 +103,7 @@ fn measure(
     let counts = count(pattern, &trellis)?;
     let mut per_second = BTreeMap::new();
     for clients in CLIENT_COUNTS {
-        let runner = || Runner {
-            pattern,
-            clients,
-            seconds,
-            last_rate: None,
-        };
+        let runner = || Runner::new(pattern, clients, seconds);
         let (mut subject, mut baseline) = (runner(), runner());
         let pairs = Pairs::measure(
             args.pairs,
@@ -146,7 +141,7 @@ fn count(pattern: Pattern, trellis: &Deployment) -> anyhow::Result<Counts> {
 }
 
 /// Runs one pattern repeatedly on one server, for about `seconds` each time.
-struct Runner {
+pub(super) struct Runner {
     pattern: Pattern,
     clients: usize,
     seconds: f64,
@@ -154,8 +149,17 @@ struct Runner {
 }
 
 impl Runner {
+    pub(super) fn new(pattern: Pattern, clients: usize, seconds: f64) -> Self {
+        Self {
+            pattern,
+            clients,
+            seconds,
+            last_rate: None,
+        }
+    }
+
     /// Returns the operations per second of one run.
-    fn measure_rate(&mut self, target: &str) -> anyhow::Result<f64> {
+    pub(super) fn measure_rate(&mut self, target: &str) -> anyhow::Result<f64> {
         let estimate = match self.last_rate {
             Some(rate) => rate,
             None => self.run(target, CALIBRATION_OPERATIONS * self.clients)?,

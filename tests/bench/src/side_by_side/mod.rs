@@ -7,6 +7,7 @@ mod frameworks;
 mod options;
 mod pairs;
 mod patterns;
+mod proxy;
 mod scenarios;
 
 pub(crate) use self::options::SideBySideArgs;
@@ -22,6 +23,7 @@ pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
         match table {
             Table::Scenarios => all_succeeded &= scenarios::run(args, &work_dir, &mut report)?,
             Table::Frameworks => frameworks::run(args, &work_dir, &mut report)?,
+            Table::Proxy => proxy::run(args, &work_dir, &mut report)?,
             Table::Baseline => cost::compare_builds(args, &work_dir, &mut report)?,
             Table::Runtime => cost::compare_runtimes(args, &work_dir, &mut report)?,
         }

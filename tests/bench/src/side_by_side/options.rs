@@ -17,6 +17,8 @@ pub(super) enum Table {
     Scenarios,
     /// The commands that frameworks send, beside `beanstalkd -b -f0`.
     Frameworks,
+    /// The commands of one client through `trellis proxy`, beside a direct connection.
+    Proxy,
     /// CPU time and throughput beside the binary that --baseline names.
     Baseline,
     /// CPU time with the runtime of an eight-core server, beside one worker thread.
@@ -44,7 +46,7 @@ pub(crate) struct SideBySideArgs {
     /// Number of alternating pairs of runs for each ratio.
     #[arg(long, default_value = "5")]
     pub(super) pairs: NonZeroUsize,
-    /// Measured seconds in each run of a pair [default: 1 for `frameworks`, otherwise 1.5].
+    /// Measured seconds in each run of a pair [default: 1 for `frameworks` and `proxy`, otherwise 1.5].
     #[arg(long, value_parser = parse_seconds)]
     pub(super) pair_seconds: Option<f64>,
 }

@@ -9,6 +9,7 @@ mod linearizability;
 mod managed;
 mod nodes;
 mod order;
+mod proxy;
 mod quiescence;
 mod replies;
 
@@ -117,6 +118,7 @@ fn check_conditions(
     findings.extend(ids::check(run, coverage));
     findings.extend(replies::check(run, partition, coverage));
     findings.extend(order::check(run, partition, failed_tubes, coverage));
+    findings.extend(proxy::check(run, coverage));
     findings.extend(disk::check(run, coverage));
     findings.extend(nodes::check(run, coverage));
     findings.extend(clock::check(run, partition, coverage));

@@ -20,7 +20,7 @@ pub use body::Body;
 pub use call::Call;
 pub use reader::{ReadError, read, read_file};
 pub use record::{
-    ClosedBy, FaultStage, FinalJob, FinalState, FinalTube, GroupLayout, Header, NodeEvent,
+    ClosedBy, FaultStage, FinalJob, FinalState, FinalTube, GroupLayout, Header, NodeEvent, PROXY,
     ProbeTubes, Record, Requirements, TimeBounds, VERSION,
 };
 pub use recorder::Recorder;

@@ -11,6 +11,9 @@ use super::{
 /// The version of the history format that this crate writes and reads.
 pub const VERSION: u32 = 1;
 
+/// Takes the place of the node's name for a connection to `trellis proxy`.
+pub const PROXY: &str = "proxy";
+
 /// One line of a history. The field `t` is the time of the event on the recording clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "record")]
@@ -24,7 +27,7 @@ pub enum Record {
         connection: u64,
         /// The number of the workload client.
         client: u32,
-        /// The name of the node that the client connected to.
+        /// The name of the node that the client connected to, or [`PROXY`].
         node: String,
     },
     /// A connection was closed.

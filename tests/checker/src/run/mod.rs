@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use trellis_types::{GroupId, Seconds};
 
 use crate::groups::GroupMap;
-use crate::history::{Call, FinalState, Header, Nanos, NodeEvent, SECOND, managed::Event};
+use crate::history::{Call, FinalState, Header, Nanos, NodeEvent, PROXY, SECOND, managed::Event};
 use crate::operation::{Connection, Operation};
 use crate::stalls::{GroupStalls, LogStalls};
 
@@ -112,14 +112,16 @@ impl Run {
     /// Whether the session `taker` may take over a reservation of `holder` in this period (design 7.10).
     ///
     /// If the holder's session is still alive, its node must have been suspended. That takes a fault and, without
-    /// sharding, rules out a takeover by a session of the same node.
+    /// sharding, rules out a takeover by a session of the same node. Two clients of the proxy may be on different nodes.
     pub(crate) fn may_take_over(&self, holder: u64, taker: u64, from: Nanos, to: Nanos) -> bool {
         let node_of = |session| {
             self.connections
                 .get(&session)
                 .map(|connection| &connection.node)
         };
-        let may_be_on_other_node = node_of(holder) != node_of(taker) || self.groups.is_sharded();
+        let may_be_on_other_node = node_of(holder) != node_of(taker)
+            || node_of(holder).is_some_and(|node| node == PROXY)
+            || self.groups.is_sharded();
         self.may_be_orphaned(holder, from, to)
             || (may_be_on_other_node && !is_fault_free(self.faults.iter(), 0, from, to))
     }

@@ -319,3 +319,32 @@ fn a_finding_lists_only_the_relevant_operations() {
         ]
     );
 }
+
+#[test]
+fn a_client_of_the_proxy_may_be_disconnected_only_in_an_outage() {
+    let history = |other_write_at: u64| {
+        let mut fixture = Fixture::new();
+        fixture.proxied(1).fault(5, 9_000);
+        fixture.op(1, 10, 20, delete(1), Reply::NotFound);
+        fixture.op(
+            2,
+            other_write_at,
+            other_write_at + 1,
+            delete(1),
+            Reply::NotFound,
+        );
+        fixture.reconnected(1, 3_000, 3, 3_010);
+        fixture
+    };
+    history(1_500).assert_violates(I21);
+    history(2_500).assert_passes();
+}
+
+#[test]
+fn a_client_of_the_proxy_never_gets_a_timeout_error() {
+    let mut fixture = Fixture::new();
+    fixture
+        .proxied(1)
+        .op(1, 10, 20, delete(1), Reply::InternalError)
+        .assert_violates(I21);
+}

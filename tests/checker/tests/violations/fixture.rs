@@ -257,6 +257,17 @@ impl Fixture {
         self
     }
 
+    /// Records that a client opens `connection` to the proxy at time 1.
+    pub(crate) fn proxied(&mut self, connection: u64) -> &mut Self {
+        self.records.push(Record::Opened {
+            t: MILLI,
+            connection,
+            client: 0,
+            node: trellis_checker::history::PROXY.to_owned(),
+        });
+        self
+    }
+
     /// Records a fault of node n1 between `from` and `to`.
     pub(crate) fn fault(&mut self, from: u64, to: u64) -> &mut Self {
         for (t, stage) in [(from, FaultStage::Begin), (to, FaultStage::End)] {

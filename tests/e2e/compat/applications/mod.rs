@@ -1,19 +1,27 @@
-//! Real workers and producers behind the shipped HAProxy configuration, during maintenance and node failures.
+//! Real workers and producers behind the shipped HAProxy configuration or `trellis proxy`, during maintenance and
+//! node failures.
 
 mod balancer;
+mod pauses;
 mod programs;
 mod report;
 
 use std::{
+    net::SocketAddr,
     thread,
     time::{Duration, Instant},
 };
 
 use rustix::process::Signal;
-use trellis_testkit::{process::Nodes, wait_until};
+use trellis_testkit::{
+    network::NamespaceCluster,
+    process::{Nodes, ProxyProcess, trellis_binary},
+    stats, wait_until,
+};
 
 use self::{
     balancer::Balancer,
+    pauses::PauseMeter,
     programs::{APPLICATIONS, Programs},
     report::Report,
 };
@@ -33,14 +41,12 @@ enum Event {
     FrozenFollower,
 }
 
-/// Runs all applications through `event`, prints their counts, and asserts that no job is lost or stuck. Repeated and
-/// failed jobs are allowed only where the event explains them.
-fn check(event: Event, workers: usize, job_seconds: u64) {
-    let mut nodes = Nodes::start(3);
-    let balancer = Balancer::start(&nodes);
-    let programs = Programs::start(balancer.address, workers, job_seconds);
-    programs.wait_for_runs(workers);
+/// How long a node stays frozen or cut off. This exceeds the node lease.
+const OUTAGE: Duration = Duration::from_secs(20);
 
+/// Causes `event`, and waits until the cluster has recovered. Returns the counts as of [`IN_TRANSIT_TIME_MAX`] after a
+/// failure.
+fn cause(event: Event, nodes: &mut Nodes, programs: &Programs) -> Report {
     let leader = nodes.leader();
     let follower = (leader + 1) % 3;
     let in_transit = match event {
@@ -70,29 +76,84 @@ fn check(event: Event, workers: usize, job_seconds: u64) {
             nodes.signal(follower, Signal::STOP);
             thread::sleep(IN_TRANSIT_TIME_MAX);
             let in_transit = programs.report();
-            thread::sleep(Duration::from_secs(20) - IN_TRANSIT_TIME_MAX);
+            thread::sleep(OUTAGE - IN_TRANSIT_TIME_MAX);
             nodes.signal(follower, Signal::CONT);
             in_transit
         }
     };
     nodes.wait_until_ready();
-    programs.wait_for_runs(workers);
+    in_transit
+}
 
+/// Lets the workers run some more jobs and finish all. Prints and returns the counts.
+fn finish(programs: &Programs, address: SocketAddr, workers: usize, title: &str) -> Report {
+    programs.wait_for_runs(workers);
     programs.stop_producers();
     let deadline = Instant::now() + FINISH_MAX;
     let jobs_left = || {
-        wait_until("the number of jobs", || {
-            nodes.status(leader)["jobs"].as_u64().ok_or("none")
-        })
+        let stats = wait_until("statistics", || stats(address));
+        let count = |state| {
+            stats[&format!("current-jobs-{state}")]
+                .parse::<u64>()
+                .expect("a number")
+        };
+        ["ready", "reserved", "delayed", "buried"]
+            .map(count)
+            .iter()
+            .sum::<u64>()
     };
     while jobs_left() > 0 && Instant::now() < deadline {
         thread::sleep(Duration::from_millis(200));
     }
     let (report, stuck) = (programs.report(), jobs_left());
-    println!("\n{event:?}: {stuck} jobs stuck\n{report}");
+    println!("\n{title}: {stuck} jobs stuck\n{report}");
+    assert_eq!(stuck, 0, "{}", programs.errors());
+    report
+}
 
+/// Runs all applications through a proxy for `nodes` during `disturb`, and asserts that they notice only a pause.
+fn check_with_proxy(
+    title: &str,
+    nodes: [SocketAddr; 3],
+    (workers, job_seconds): (usize, u64),
+    disturb: impl FnOnce(&Programs),
+) {
+    let binary = trellis_binary().expect("a binary");
+    let proxy = ProxyProcess::start(&binary, nodes, &[]).expect("a proxy");
+    let pauses = PauseMeter::start(proxy.address);
+    let programs = Programs::start(proxy.address, workers, job_seconds);
+    programs.wait_for_runs(workers);
+    disturb(&programs);
+    let (pause, moved) = (pauses.stop(), proxy.metric("moved_sessions_total"));
+    let title =
+        format!("{title} through the proxy ({moved} sessions moved, longest pause {pause:.2?})");
+    let report = finish(&programs, proxy.address, workers, &title);
+    assert!(
+        moved > 0 && report.is_flawless(),
+        "{}\n{}",
+        proxy.log(),
+        programs.errors()
+    );
+}
+
+fn check_event_with_proxy(event: Event, load: (usize, u64)) {
+    let mut nodes = Nodes::start(3);
+    let addresses = [0, 1, 2].map(|node| nodes.address(node));
+    check_with_proxy(&format!("{event:?}"), addresses, load, |programs| {
+        drop(cause(event, &mut nodes, programs))
+    });
+}
+
+/// Runs all applications behind HAProxy through `event`, and asserts that no job is lost or stuck. Repeated and failed
+/// jobs are allowed only where the event explains them.
+fn check(event: Event, workers: usize, job_seconds: u64) {
+    let mut nodes = Nodes::start(3);
+    let balancer = Balancer::start(&nodes);
+    let programs = Programs::start(balancer.address, workers, job_seconds);
+    programs.wait_for_runs(workers);
+    let in_transit = cause(event, &mut nodes, &programs);
+    let report = finish(&programs, balancer.address, workers, &format!("{event:?}"));
     let log = programs.errors();
-    assert_eq!(stuck, 0, "{log}");
     for application in &APPLICATIONS {
         let (name, counts) = (application.name, &report.0[application.name]);
         assert_eq!(counts.lost(), [""; 0], "{name} lost jobs");
@@ -116,16 +177,21 @@ fn check(event: Event, workers: usize, job_seconds: u64) {
 }
 
 mod short {
-    use super::{Event, check};
+    use super::*;
 
     #[test]
     fn a_rolling_restart_repeats_and_fails_no_job() {
         check(Event::RollingRestart, 2, 2);
     }
+
+    #[test]
+    fn the_proxy_hides_a_killed_leader() {
+        check_event_with_proxy(Event::KilledLeader, (2, 2));
+    }
 }
 
 mod full {
-    use super::{Event, check};
+    use super::*;
 
     const WORKERS: usize = 6;
     const JOB_SECONDS: u64 = 4;
@@ -148,5 +214,41 @@ mod full {
     #[test]
     fn frozen_follower() {
         check(Event::FrozenFollower, WORKERS, JOB_SECONDS);
+    }
+
+    #[test]
+    fn proxy_and_rolling_restart() {
+        check_event_with_proxy(Event::RollingRestart, (WORKERS, JOB_SECONDS));
+    }
+
+    #[test]
+    fn proxy_and_killed_follower() {
+        check_event_with_proxy(Event::KilledFollower, (WORKERS, JOB_SECONDS));
+    }
+
+    #[test]
+    fn proxy_and_killed_leader() {
+        check_event_with_proxy(Event::KilledLeader, (WORKERS, JOB_SECONDS));
+    }
+
+    #[test]
+    fn proxy_and_frozen_follower() {
+        check_event_with_proxy(Event::FrozenFollower, (WORKERS, JOB_SECONDS));
+    }
+
+    /// Cuts off each node in turn, and so also the leader.
+    #[test]
+    fn proxy_and_partitions() {
+        let cluster = NamespaceCluster::start(&trellis_binary().expect("a binary"), 3)
+            .expect("a cluster, which needs root");
+        let addresses = [0, 1, 2].map(|node| cluster.address(node));
+        check_with_proxy("Partitions", addresses, (WORKERS, JOB_SECONDS), |_| {
+            for node in 0..3 {
+                cluster.partition(node).expect("a partition");
+                thread::sleep(OUTAGE);
+                cluster.heal(node).expect("no partition");
+                wait_until("the node to serve clients", || stats(cluster.address(node)));
+            }
+        });
     }
 }

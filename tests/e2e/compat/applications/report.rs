@@ -20,6 +20,15 @@ pub(super) struct Counts {
     exits: usize,
 }
 
+impl Report {
+    /// Returns whether no job was lost, repeated or failed, no worker has exited, and no put has failed.
+    pub(super) fn is_flawless(&self) -> bool {
+        self.0
+            .values()
+            .all(|counts| counts.row()[1..].iter().all(|count| *count == 0))
+    }
+}
+
 impl Counts {
     pub(super) fn parse(events: &str) -> Self {
         let mut counts = Self::default();

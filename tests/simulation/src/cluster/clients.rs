@@ -18,7 +18,7 @@ use trellis_testkit::recording::{
 
 use super::{
     host::WALL_START_MS,
-    net::{CLIENT_HOST, Net, Port, Socket},
+    net::{CLIENT_HOST, CLIENT_HOST_NAME, Net, Port, Socket},
     webhooks::Receivers,
 };
 
@@ -29,12 +29,14 @@ pub(super) type ClientContext = recording::RunContext<ClientHost>;
 pub(super) struct ClientHost {
     net: Net,
     nodes: Vec<String>,
+    /// Whether half of the workload clients connect through the proxy.
+    uses_proxy: bool,
     pub(super) receivers: Receivers,
 }
 
 impl ClientHost {
-    fn connect_to(&self, node: usize, port: Port) -> ConnectFuture<Socket> {
-        let connecting = self.net.connect(CLIENT_HOST, &self.nodes[node], port);
+    fn connect_to(&self, host: &str, port: Port) -> ConnectFuture<Socket> {
+        let connecting = self.net.connect(CLIENT_HOST, host, port);
         Box::pin(async {
             let reset = |_| io::Error::from(io::ErrorKind::ConnectionReset);
             connecting.await.map_err(reset)?
@@ -45,6 +47,7 @@ impl ClientHost {
 /// Creates the context for the clients of `node_count` nodes. Their history is written to `out`.
 pub(super) fn client_context(
     node_count: usize,
+    uses_proxy: bool,
     net: &Net,
     profile: Profile,
     out: Box<dyn io::Write + Send>,
@@ -54,6 +57,7 @@ pub(super) fn client_context(
     let client_host = ClientHost {
         net: net.clone(),
         nodes: nodes.clone(),
+        uses_proxy,
         receivers: Receivers::default(),
     };
     let workload = Workload::new(header.seed, profile);
@@ -69,11 +73,16 @@ impl Environment for ClientHost {
     type Stream = Socket;
 
     fn connect(&self, node: usize) -> ConnectFuture<Socket> {
-        self.connect_to(node, Port::Clients)
+        self.connect_to(&self.nodes[node], Port::Clients)
+    }
+
+    fn connect_proxy(&self, client: u32) -> Option<ConnectFuture<Socket>> {
+        (self.uses_proxy && client % 2 == 1)
+            .then(|| self.connect_to(CLIENT_HOST_NAME, Port::Clients))
     }
 
     fn connect_api(&self, node: usize) -> ConnectFuture<Socket> {
-        self.connect_to(node, Port::Api)
+        self.connect_to(&self.nodes[node], Port::Api)
     }
 
     fn endpoint(&self, handler: Responder) -> io::Result<Endpoint> {

@@ -34,6 +34,7 @@ mod host;
 mod nemesis;
 mod net;
 mod peer_network;
+mod proxy;
 mod restore;
 mod run;
 mod seeds;

@@ -34,6 +34,7 @@ mod socket_state;
 
 /// The host on which all clients run.
 pub(super) const CLIENT_HOST: HostId = 1_000;
+pub(super) const CLIENT_HOST_NAME: &str = "clients";
 
 /// The maximum number of bytes that are sent but unread in one direction of a connection. It stands for the socket
 /// buffers.

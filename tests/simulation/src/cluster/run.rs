@@ -28,7 +28,9 @@ use trellis_testkit::recording::{
     managed::{COMPLETION_TIMEOUT, Load},
 };
 
-use super::{clients::client_context, duplication, nemesis::Nemesis, net::Net, world::World};
+use super::{
+    clients::client_context, duplication, nemesis::Nemesis, net::Net, proxy, world::World,
+};
 
 /// How long the initial members may take to become ready.
 const BOOTSTRAP_TIMEOUT_MS: u64 = 30_000;
@@ -81,6 +83,8 @@ pub struct Outcome {
     pub faults: BTreeMap<u32, u64>,
     /// The number of webhook requests that a node started together with its previous request to the same receiver.
     pub batched_webhooks: u64,
+    /// How often the proxy moved a session to another node.
+    pub moved_sessions: u64,
 }
 
 impl Outcome {
@@ -157,11 +161,14 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let load = Load::new(&header, node_count, earlier_level.unwrap_or(FEATURE_LEVEL));
     let out = File::create(history_path).map_err(describe_error)?;
     let net = Net::new(seed);
-    let clients = client_context(node_count, &net, profile, Box::new(out), header);
+    // Below feature level 4, the proxy is only a load balancer.
+    let uses_proxy = earlier_level.is_none();
+    let clients = client_context(node_count, uses_proxy, &net, profile, Box::new(out), header);
     let mut world = World::new(seed, net, clients.clone(), NODE_LEASE)?;
     if let Some(level) = earlier_level {
         world.install_at_level(level).map_err(describe_error)?;
     }
+    let proxy = proxy::start(&world);
     let mut nemesis = None;
     let complete = run_phases(config, &mut world, &load, &mut nemesis);
     clients.recorder.finish().map_err(describe_error)?;
@@ -182,6 +189,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
             .map(|nemesis| nemesis.fault_counts)
             .unwrap_or_default(),
         batched_webhooks: clients.environment.receivers.batched(),
+        moved_sessions: proxy.metrics().moved_sessions(),
     })
 }
 

@@ -149,6 +149,7 @@ fn append_result(series: &SeedSeries, file: &Path, outcome: &Outcome) -> io::Res
         "managed": coverage.map(|coverage| coverage.managed.clone()).unwrap_or_default(),
         "faults": outcome.faults,
         "batched_webhooks": outcome.batched_webhooks,
+        "moved_sessions": outcome.moved_sessions,
         "sound": outcome.passed(),
         "rejected": outcome.is_inconclusive(),
         "why": if outcome.passed() { String::new() } else { outcome.to_string() },

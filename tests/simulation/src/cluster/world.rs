@@ -25,7 +25,7 @@ use trellis_types::Timestamp;
 use super::{
     clients::ClientContext,
     host::{self, DataDir, Host},
-    net::{CLIENT_HOST, HostId, Net},
+    net::{CLIENT_HOST, CLIENT_HOST_NAME, HostId, Net},
 };
 
 /// How often the nodes' pending state changes become durable (design 10.1).
@@ -69,7 +69,7 @@ impl World {
             .build()
             .map_err(|error| error.to_string())?;
         let client_clock_start = client_runtime.block_on(async { Instant::now() });
-        net.power_on(CLIENT_HOST, "clients");
+        net.power_on(CLIENT_HOST, CLIENT_HOST_NAME);
         host::install_fail_stop_hook(&net);
         let mut world = Self {
             net,

@@ -194,7 +194,7 @@ impl InvariantChecker {
                     self.sessions
                         .retain(|session, _| session.incarnation != *incarnation);
                 }
-                Event::Opened(_) | Event::Retired(_) => {}
+                Event::Opened(_) | Event::Retired(_) | Event::Superseded(_) => {}
             }
         }
         Ok(())

@@ -6,6 +6,7 @@ mod kill_on_drop;
 mod node;
 mod nodes;
 mod port;
+mod proxy;
 mod server;
 mod small_machines;
 
@@ -15,6 +16,7 @@ pub use kill_on_drop::KillOnDrop;
 pub use node::{LaunchConfig, NodeProcess};
 pub use nodes::Nodes;
 pub use port::{free_base_port, free_port};
+pub use proxy::ProxyProcess;
 pub use server::{Server, ServerCommand};
 pub use small_machines::ResourceLimitedCluster;
 

@@ -13,7 +13,10 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use super::port::{free_base_port, is_listening};
+use super::{
+    ProxyProcess,
+    port::{free_base_port, is_listening},
+};
 
 /// How long a server may take to start listening.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,6 +42,7 @@ pub struct Server {
     port: u16,
     dir: TempDir,
     child: Child,
+    proxy: Option<ProxyProcess>,
 }
 
 impl Server {
@@ -56,6 +60,7 @@ impl Server {
                 port,
                 dir,
                 child,
+                proxy: None,
             };
             match server.wait_until_listening() {
                 Ok(()) => return Ok(server),
@@ -67,9 +72,20 @@ impl Server {
         }
     }
 
+    /// Puts `trellis proxy` in front of a Trellis server, so that [`Self::address`] is that of the proxy.
+    pub fn behind_proxy(mut self) -> io::Result<Self> {
+        self.proxy = Some(ProxyProcess::start(
+            &self.command.program,
+            [self.address()],
+            &[],
+        )?);
+        Ok(self)
+    }
+
     /// Returns the beanstalkd address.
     pub fn address(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.port).into()
+        let direct = (Ipv4Addr::LOCALHOST, self.port).into();
+        self.proxy.as_ref().map_or(direct, |proxy| proxy.address)
     }
 
     /// Returns the PID of the latest process.

@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::timeout;
 use trellis_checker::{
-    history::{Call, ClosedBy, Reply},
+    history::{Call, ClosedBy, PROXY, Reply},
     workload::Step,
 };
 
@@ -53,9 +53,15 @@ impl<P: Environment> RecordingClient<P> {
             return true;
         }
         let shared = &self.shared;
-        match Connection::open(&shared.environment, self.node).await {
+        let (connecting, name) = match shared.environment.connect_proxy(self.number) {
+            Some(connecting) => (connecting, PROXY),
+            None => (
+                shared.environment.connect(self.node),
+                &*shared.nodes[self.node],
+            ),
+        };
+        match Connection::establish(connecting).await {
             Ok(connection) => {
-                let name = &shared.nodes[self.node];
                 let number = shared.recorder.opened(shared.now(), self.number, name);
                 self.connection = Some((number, connection));
                 true

@@ -14,7 +14,7 @@ use trellis_wire::beanstalk::{
     client::{ReplyDecoder, encode_request},
 };
 
-use super::{Environment, NoReplyError, TubeSelection};
+use super::{ConnectFuture, Environment, NoReplyError, TubeSelection};
 
 /// The timeout for connecting to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,7 +35,11 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Connection<S> {
         environment: &impl Environment<Stream = S>,
         node: usize,
     ) -> io::Result<Self> {
-        let connecting = timeout(CONNECT_TIMEOUT, environment.connect(node));
+        Self::establish(environment.connect(node)).await
+    }
+
+    pub(super) async fn establish(connecting: ConnectFuture<S>) -> io::Result<Self> {
+        let connecting = timeout(CONNECT_TIMEOUT, connecting);
         Ok(Self {
             stream: connecting.await.map_err(io::Error::from)??,
             decoder: ReplyDecoder::new(),

@@ -39,6 +39,11 @@ pub trait Environment: Send + Sync + 'static {
     /// apply a timeout.
     fn connect(&self, node: usize) -> ConnectFuture<Self::Stream>;
 
+    /// Connects to `trellis proxy`, if the workload client with this number uses it.
+    fn connect_proxy(&self, _client: u32) -> Option<ConnectFuture<Self::Stream>> {
+        None
+    }
+
     /// Connects to a node's HTTP API.
     fn connect_api(&self, node: usize) -> ConnectFuture<Self::Stream>;
 

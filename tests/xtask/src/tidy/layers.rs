@@ -21,6 +21,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("beanstalk", 8),
     ("sqs", 8),
     ("http", 9),
+    ("proxy", 9),
     ("trellis", 10),
 ];
 

@@ -105,7 +105,9 @@ fn encode_session_request(session_request: SessionRequest) -> group_request::Ses
             });
         }
         // These are never sent to another group.
-        SessionRequest::Command(_) | SessionRequest::Invalid { .. } => {}
+        SessionRequest::Command(_)
+        | SessionRequest::Numbered(..)
+        | SessionRequest::Invalid { .. } => {}
     }
     wire.request = buffer.freeze();
     wire

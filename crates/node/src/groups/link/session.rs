@@ -190,7 +190,10 @@ impl ReplySink for GroupSessionSink {
     }
 
     fn address(&self) -> Option<IpAddr> {
-        self.address
+        // A proxy names its client only after the session has been opened.
+        self.client
+            .as_ref()
+            .map_or(self.address, |client| client.address())
     }
 
     fn has_hung_up(&self) -> bool {

@@ -3,6 +3,7 @@
 
 mod drain;
 mod random;
+mod resumable;
 mod routing;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -75,6 +75,9 @@ impl SessionState {
                 );
                 self.has_untracked_jobs |= was_tracked && !has_ended;
             }
+            (_, SessionReply::Resumed(resumed)) => {
+                resumed.jobs.iter().for_each(|job| self.track_job(*job));
+            }
             (_, SessionReply::Pulled(_)) => self.has_untracked_jobs = true,
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, time::Instant};
 
-use trellis_queue::Command;
+use trellis_queue::{Command, NumberedCommand};
 use trellis_types::{Seconds, TubeName};
 use trellis_wire::beanstalk::Request;
 
@@ -29,6 +29,24 @@ pub(super) enum SlotAction {
     Quit,
 }
 
+impl Slot {
+    /// Marks the slot's command as a claim and as a numbered write, if it is one.
+    pub(super) fn wrap(&self, command: Command) -> Command {
+        let command = match self.is_claim {
+            true => Command::Claim(Box::new(command)),
+            false => command,
+        };
+        match &self.tag {
+            Some(tag) => Command::Numbered(Box::new(NumberedCommand {
+                key: tag.key,
+                write: tag.write,
+                command,
+            })),
+            None => command,
+        }
+    }
+}
+
 impl SessionState {
     /// Returns the action for the request at `index`, given the session's current tubes.
     pub(super) fn action(&self, index: usize) -> SlotAction {
@@ -48,6 +66,8 @@ impl SessionState {
                 return self.beanstalk_action(slot, &routed.request, &routed.used, &routed.watched);
             }
             SessionRequest::TubeRef(change) => return SlotAction::TubeRef((**change).clone()),
+            // `push` has removed the tag, and a request has only one.
+            SessionRequest::Numbered(..) => return SlotAction::Reply(SessionReply::InternalError),
         };
         self.beanstalk_action(slot, request, used, watched)
     }
@@ -147,11 +167,7 @@ impl SessionState {
             return None;
         };
         let bytes = slot.request.memory_bytes() + self.tube_name_bytes(&slot.request);
-        let command = match slot.is_claim {
-            true => Command::Claim(Box::new(command)),
-            false => command,
-        };
-        Some((command, slot.waiting_since, bytes))
+        Some((slot.wrap(command), slot.waiting_since, bytes))
     }
 
     /// Returns the action that the request at `index` had when it was submitted. Later changes to the used and watched

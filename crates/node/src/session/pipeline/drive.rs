@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use trellis_queue::{
-    BatchItem, Command, Protocol, WorkerInfo,
+    BatchItem, Command,
     managed::{ManagedReply, PullCommand, QueueError},
 };
 use trellis_types::{Seconds, TubeName, limits};
@@ -193,10 +193,8 @@ impl SessionState {
             Command::Touch { .. } if is_claim => self.identify(outbound),
             _ => {}
         }
-        let command = match is_claim {
-            true => Command::Claim(Box::new(command)),
-            false => command,
-        };
+        let command = self.slots[index].wrap(command);
+        self.is_replicated |= matches!(command, Command::Numbered(_) | Command::Resume(_));
         let waiting_since = *self.slots[index].waiting_since.get_or_insert(now);
         let item = BatchItem {
             connection: self.id,
@@ -216,12 +214,7 @@ impl SessionState {
             return;
         }
         self.identified = true;
-        let address = self
-            .reply_queue
-            .address()
-            .map(|address| address.to_string());
-        let worker = WorkerInfo::from_address(Protocol::Beanstalk, address.unwrap_or_default());
-        let pending = PendingItem::Identify(self.id, worker);
+        let pending = PendingItem::Identify(self.id, self.reply_queue.worker());
         outbound.push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
     }
 

@@ -42,7 +42,7 @@ use super::{
     tube_refs::TubeRefKind,
 };
 use crate::{
-    CloseReason, Counters, SessionReply, SessionRequest, reply_queue::ReplyQueue,
+    CloseReason, Counters, SessionReply, SessionRequest, WriteTag, reply_queue::ReplyQueue,
     spare_capacity::SpareCapacity as _,
 };
 
@@ -73,6 +73,8 @@ pub(crate) struct SessionState {
     pub(crate) cancel_pending: bool,
     /// The state machine may have a record of this session, so ending it requires a `CloseSession` command.
     pub(crate) is_replicated: bool,
+    /// The client is a proxy, which resumes the session elsewhere if this one ends (ADR 0022).
+    pub(crate) is_resumable: bool,
     /// Whether the worker's protocol and address have been submitted to the state machine.
     identified: bool,
     /// The number of submitted reserves and pulls that may block and are not applied yet.
@@ -132,6 +134,8 @@ impl SessionKind {
 /// One unanswered request.
 pub(crate) struct Slot {
     pub(crate) request: SessionRequest,
+    /// Set for a write of a resumable session.
+    tag: Option<Box<WriteTag>>,
     pub(crate) state: RequestState,
     /// When the request's commit timeout started, which is when it could first be submitted.
     pub(crate) waiting_since: Option<Instant>,
@@ -209,6 +213,7 @@ impl SessionState {
             input_ended: false,
             cancel_pending: false,
             is_replicated: false,
+            is_resumable: false,
             identified: false,
             inflight_reserves: 0,
             blocked_reserves: 0,
@@ -228,10 +233,12 @@ impl SessionState {
     }
 
     pub(crate) fn push(&mut self, request: SessionRequest) {
+        let (tag, request) = request.untag();
         self.queued += 1;
         self.queued_bytes += request.memory_bytes();
         self.slots.push_back(Slot {
             request,
+            tag,
             state: RequestState::Queued,
             waiting_since: None,
             stats_recorded: false,

@@ -36,6 +36,7 @@ impl SessionState {
             input_ended: self.input_ended,
             cancel_pending: self.cancel_pending,
             is_replicated: self.is_replicated,
+            is_resumable: self.is_resumable,
             identified: self.identified,
             inflight_reserves: self.inflight_reserves,
             blocked_reserves: self.blocked_reserves,
@@ -85,6 +86,7 @@ impl SessionState {
                 SessionRequest::Command(command) => discriminant(&**command).hash(hash),
                 SessionRequest::Routed(routed) => discriminant(&routed.request).hash(hash),
                 SessionRequest::TubeRef(change) => (change.is_watch, change.is_add).hash(hash),
+                SessionRequest::Numbered(tag, _) => tag.write.hash(hash),
             }
             (slot.may_block, &slot.undo, slot.kick_progress).hash(hash);
             (slot.is_claim, slot.holder).hash(hash);
@@ -137,6 +139,7 @@ impl Slot {
     fn fork(&self) -> Self {
         Self {
             request: self.request.clone(),
+            tag: self.tag.clone(),
             state: match &self.state {
                 RequestState::Queued => RequestState::Queued,
                 RequestState::Submitted { batch } => RequestState::Submitted { batch: *batch },
@@ -194,6 +197,8 @@ fn clone_reply(reply: &SessionReply) -> SessionReply {
         SessionReply::Tubes(tubes) => SessionReply::Tubes(tubes.clone()),
         SessionReply::Invalid(error) => SessionReply::Invalid(*error),
         SessionReply::Managed(managed) => SessionReply::Managed(managed.clone()),
+        SessionReply::NotResumed(refusal) => SessionReply::NotResumed(*refusal),
+        SessionReply::Resumed(_) => unreachable!("the model has no proxies"),
         // The model has no managed queues.
         SessionReply::Pulled(_) => SessionReply::Pulled(Vec::new()),
     }

@@ -161,6 +161,8 @@ impl Machine {
                 self.identify(session, worker);
                 return CommandStatus::NoReply;
             }
+            Command::Numbered(numbered) => return self.apply_numbered(session, numbered, out),
+            Command::Resume(resume) => self.resume_session(session, resume, out),
             Command::Undecodable => CommandReply::Undecodable,
         })
     }

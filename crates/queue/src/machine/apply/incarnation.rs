@@ -154,6 +154,9 @@ impl Machine {
                 connection,
             });
         }
+        for owner in self.resumable.owners_in(incarnation) {
+            self.detach_resumable(owner, until, false);
+        }
         for job in reservations.into_values() {
             if self.orphan(job, until) {
                 continue;

@@ -13,6 +13,7 @@ mod orphans;
 mod pause;
 mod put;
 mod reserve;
+mod resumable;
 mod routing;
 mod session;
 mod settle;

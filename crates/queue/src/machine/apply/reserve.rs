@@ -70,14 +70,18 @@ impl Machine {
         id: JobId,
         holder: SessionId,
     ) -> Option<CommandReply> {
-        let (ttr, body_bytes) = self
-            .jobs
-            .get(id)
-            .map(|job| (self.ttr_of(job), job.body_bytes))?;
+        let ttr = self.ttr_of(self.jobs.get(id)?);
+        self.start_reservation_for(id, holder, ttr)?;
+        self.reserved_reply(id)
+    }
+
+    /// Returns the reply that reports the job's current reservation.
+    pub(super) fn reserved_reply(&self, id: JobId) -> Option<CommandReply> {
+        let job = self.jobs.get(id)?;
         Some(CommandReply::Reserved {
             job: id,
-            attempt: self.start_reservation_for(id, holder, ttr)?,
-            body_bytes,
+            attempt: job.reserves,
+            body_bytes: job.body_bytes,
             trailer_bytes: self.trailer_bytes(id),
         })
     }

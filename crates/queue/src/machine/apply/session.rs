@@ -60,6 +60,10 @@ impl Machine {
         out: &mut Outcome,
     ) {
         self.unblock(session);
+        match keep_ms {
+            0 => self.finish_resumable(session),
+            _ => self.detach_resumable(session, self.meta.now.after_ms(keep_ms), lost),
+        }
         let reservations: Vec<(u64, JobId)> = self
             .session(session)
             .map(|session| {

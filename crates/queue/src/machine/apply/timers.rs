@@ -28,6 +28,7 @@ impl Machine {
             .map(|(at, _)| at)
             .into_iter()
             .chain(self.next_dedup_sweep())
+            .chain(self.resumable.next_expiry().map(|(at, _)| at))
             .min()
     }
 
@@ -49,6 +50,7 @@ impl Machine {
                 {
                     self.remove_expired_dedup(1);
                 }
+                _ if self.remove_expired_resumable() => {}
                 _ => return,
             }
         }
@@ -58,6 +60,9 @@ impl Machine {
         match timer {
             Timer::Delayed(job) => self.make_ready(job, out),
             Timer::Pause(tube) => self.end_pause(tube, out),
+            Timer::Ttr(job) if self.is_message_of_lost_proxy(job) => {
+                self.abandon(job, AbandonReason::Disconnected, |_| {}, out);
+            }
             Timer::Ttr(job) if self.is_orphaned(job) => {
                 self.record_attempt(job, AttemptOutcome::Interrupted);
                 self.make_ready(job, out);

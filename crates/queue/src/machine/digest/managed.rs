@@ -66,6 +66,7 @@ pub(super) fn fingerprint(row: &Row) -> u64 {
         }
         Row::Meta(_)
         | Row::Worker(_)
+        | Row::Resumable(_)
         | Row::Tube(_)
         | Row::Job(_)
         | Row::Incarnation(_)

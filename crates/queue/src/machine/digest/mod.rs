@@ -11,7 +11,7 @@ pub(super) mod managed;
 use trellis_types::{GroupId, Timestamp};
 
 use super::{Machine, hash::RowHasher};
-use crate::{JobState, Key, RoutingTable, Row};
+use crate::{JobState, Key, ResumableRow, RoutingTable, Row, SessionOwner};
 
 impl Machine {
     /// Returns the digest of the state (P7). Job bodies are covered by their checksums.
@@ -150,9 +150,40 @@ fn fingerprint(row: &Row) -> u64 {
             hash.write_worker(Some(&row.worker));
             hash.finish()
         }
+        Row::Resumable(row) => resumable_fingerprint(row),
         Row::Routing(table) => routing_fingerprint(table),
         row => managed::fingerprint(row),
     }
+}
+
+fn resumable_fingerprint(row: &ResumableRow) -> u64 {
+    let mut hash = RowHasher::new(17);
+    row.key.0.iter().for_each(|word| hash.write_u64(*word));
+    hash.write_u64(row.generation);
+    match &row.owner {
+        SessionOwner::Attached(owner) => hash.write_session(*owner),
+        SessionOwner::Detached(detached) => {
+            hash.write_tagged(1, detached.expires_at.0);
+            hash.write_tagged(2, detached.kept_until.0);
+            hash.write_tagged(6, detached.is_lost.into());
+            for reservation in &detached.reservations {
+                hash.write_tagged(3, reservation.job.0);
+                hash.write_u64(reservation.sequence);
+                hash.write_u64(reservation.deadline.0);
+            }
+        }
+    }
+    for (number, reply) in &row.replies {
+        let (kind, argument) = reply.to_numbers();
+        hash.write_pair(4, kind);
+        hash.write_u64(*number);
+        hash.write_u64(argument);
+    }
+    if let Some(reserve) = row.reserve {
+        hash.write_tagged(5, reserve.number);
+        hash.write_u64(reserve.from_sequence);
+    }
+    hash.finish()
 }
 
 fn routing_fingerprint(table: &RoutingTable) -> u64 {

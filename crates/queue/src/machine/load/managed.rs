@@ -60,6 +60,7 @@ impl Machine {
             Row::HistorySegment(row) => pending.segments.insert(row.number, *row).is_none(),
             Row::Meta(_)
             | Row::Worker(_)
+            | Row::Resumable(_)
             | Row::Tube(_)
             | Row::Job(_)
             | Row::Incarnation(_)

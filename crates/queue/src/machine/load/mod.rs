@@ -22,7 +22,8 @@ use super::{
     },
 };
 use crate::{
-    BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, Row, TubeId, TubeRow, WorkerRow,
+    BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, Row, SessionOwner, TubeId,
+    TubeRow, WorkerRow,
 };
 
 impl Machine {
@@ -86,6 +87,7 @@ impl Loader {
                 self.workers.push(row);
                 true
             }
+            Row::Resumable(row) => self.machine.resumable.insert(row),
             Row::Routing(table) => self.machine.routing.replace(table).is_none(),
             row => self.machine.load_queue_row(row, &mut self.queues),
         };
@@ -169,6 +171,18 @@ impl Loader {
             ensure(machine.set_worker(session, worker), || {
                 format!("{session} has two workers, or its incarnation no longer exists")
             })?;
+        }
+        for record in machine.resumable.values() {
+            if let SessionOwner::Attached(owner) = record.owner {
+                ensure(
+                    machine.incarnations.contains_key(&owner.incarnation),
+                    || {
+                        format!(
+                            "{owner} owns a resumable session, but its incarnation no longer exists"
+                        )
+                    },
+                )?;
+            }
         }
         machine.check_quiescent()?;
         machine.digest = machine.compute_digest();

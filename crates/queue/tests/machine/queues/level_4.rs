@@ -6,7 +6,10 @@ use trellis_queue::{
     managed::{IdempotencyKey, PerKeyPolicy},
 };
 
+use trellis_queue::{Protocol, WorkerInfo};
+
 use super::*;
+use crate::resumable;
 
 #[test]
 fn a_fault_of_one_queue_excuses_only_its_deliveries() {
@@ -150,4 +153,17 @@ fn skipped_ids_are_never_assigned() {
         fixture.apply_leader_command(LeaderCommand::SkipIds(1_000));
         assert_eq!(fixture.put(client, "t"), JobId(next));
     }
+}
+
+#[test]
+fn a_message_fails_if_its_proxy_never_returns() {
+    let (mut fixture, worker) = setup();
+    fixture.configure_queue(worker, "mail", two_retries());
+    let address = WorkerInfo::from_address(Protocol::Beanstalk, String::new());
+    fixture.submit(worker, Command::Identify(address));
+    let job = resumable::reserve_one(&mut fixture, worker);
+    resumable::break_connection(&mut fixture, worker);
+    assert_eq!(fixture.state(job), "reserved");
+    fixture.at(3).tick();
+    assert_eq!(fixture.totals("mail").failed, 1);
 }

@@ -8,12 +8,15 @@
 
 use proptest::{collection::vec, option, prelude::*};
 use trellis_queue::{
-    EntryContent, LeaderCommand, Machine, Protocol, Row, WorkerInfo,
+    EntryContent, LeaderCommand, Machine, NumberedCommand, Protocol, ResumeCommand, Row,
+    WorkerInfo,
     managed::{
         DeadLetterReason, Dedup, DedupMode, DocumentKind, ExhaustedAction, IdempotencyKey,
         ImportedDeadLetter, ImportedState, PerKeyPolicy, Purge, Rate, ReplaceDocument,
     },
 };
+
+use trellis_types::{ResumeRequest, SessionKey, WriteNumber};
 
 use super::*;
 
@@ -308,7 +311,44 @@ fn command() -> impl Strategy<Value = Command> {
             keep_ms: seconds * 1_000,
         }),
     ];
+    let beanstalk_command = beanstalk_command.boxed();
+    let resumable = (
+        beanstalk_command.clone(),
+        0..2_u64,
+        1..6_u64,
+        1..6_u64,
+        0..8_u8,
+    )
+        .prop_map(|(command, key, number, first_unanswered, kind)| {
+            let (key, time) = (SessionKey([key, 0]), Timestamp(number * 5_000));
+            if kind >= 4 {
+                let write = WriteNumber {
+                    number,
+                    first_unanswered,
+                    time,
+                };
+                return Command::Numbered(Box::new(NumberedCommand {
+                    key,
+                    write,
+                    command,
+                }));
+            }
+            let request = ResumeRequest {
+                generation: number,
+                first_unanswered,
+                time,
+                has_jobs: kind & 1 == 1,
+                has_hung_up: kind & 2 == 2,
+            };
+            let worker = WorkerInfo::from_address(Protocol::Beanstalk, "::2".to_owned());
+            Command::Resume(Box::new(ResumeCommand {
+                key,
+                request,
+                worker,
+            }))
+        });
     prop_oneof![
+        6 => resumable,
         2 => set.prop_map(|set| Command::SetQueue(Box::new(set))),
         1 => drop_queue.prop_map(|drop_queue| Command::DropQueue(Box::new(drop_queue))),
         5 => send().prop_map(|send| Command::Send(Box::new(send))),

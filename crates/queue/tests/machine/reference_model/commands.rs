@@ -286,6 +286,9 @@ impl ReferenceModel {
             | Command::ReplaceDocument(_) => {
                 panic!("the reference model supports only plain tubes")
             }
+            Command::Numbered(_) | Command::Resume(_) => {
+                panic!("the reference model has no resumable sessions")
+            }
             Command::Identify(_) => return CommandStatus::NoReply,
             Command::Undecodable => CommandReply::Undecodable,
         };

@@ -231,7 +231,7 @@ pub(super) fn resolve_address(key: &str, text: &str) -> Result<SocketAddr, Confi
 
 /// Parses one entry of `listen`: beanstalkd's `ADDR` or `unix:PATH`, or `ADDR:PORT` or `tls:ADDR:PORT`. A host name
 /// yields a listener for each of its addresses.
-pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<ListenAddress>, ConfigError> {
+pub(crate) fn parse_listen(text: &str, port: u16) -> Result<Vec<ListenAddress>, ConfigError> {
     if let Some(address) = text.strip_prefix("tls:") {
         // A TLS listener needs an explicit port, because the default one is for plaintext clients.
         let resolved = address

@@ -5,7 +5,7 @@ use std::{error, fmt};
 use bytes::{Buf, Bytes, BytesMut};
 use trellis_types::{JobId, TubeName};
 
-use crate::beanstalk::{Reply, lexer::Lexer};
+use crate::beanstalk::{Reply, lexer::Lexer, proxy::Notice};
 
 /// The maximum length of a reply line, including its CRLF. The longest known line is `USING` with a 200-byte name; the
 /// rest is a safety margin.
@@ -26,6 +26,13 @@ pub struct ReplyError {
     /// The offending bytes: the invalid line, the start of an overlong line, or the two bytes in place of the CRLF
     /// after a body.
     pub found: Bytes,
+}
+
+/// What a node sends to `trellis proxy`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NodeMessage {
+    Reply(Reply),
+    Notice(Notice),
 }
 
 impl fmt::Display for ReplyError {
@@ -119,6 +126,14 @@ impl ReplyDecoder {
             BodyReplyKind::Reserved(job) => Reply::Reserved { job, body },
             BodyReplyKind::Found(job) => Reply::Found { job, body },
             BodyReplyKind::Ok => Reply::Ok(body),
+        }))
+    }
+
+    /// Like [`Self::step`], but also decodes the notices that a node sends to `trellis proxy`.
+    pub fn step_with_notices(&mut self) -> Option<Result<NodeMessage, ReplyError>> {
+        Some(self.step()?.map(NodeMessage::Reply).or_else(|error| {
+            let notice = error.found.strip_suffix(b"\r\n").and_then(Notice::parse);
+            notice.map(NodeMessage::Notice).ok_or(error)
         }))
     }
 

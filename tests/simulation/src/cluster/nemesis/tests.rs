@@ -38,7 +38,7 @@ fn three_node_world(seed: u64) -> World {
         managed: None,
     };
     let profile = Profile::named("mixed").expect("a profile");
-    let clients = client_context(3, &net, profile, Box::new(std::io::sink()), header);
+    let clients = client_context(3, false, &net, profile, Box::new(std::io::sink()), header);
     World::new(seed, net, clients, Duration::from_secs(4)).expect("a world")
 }
 

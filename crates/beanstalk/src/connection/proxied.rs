@@ -1,0 +1,144 @@
+//! The node's side of a connection from `trellis proxy` (ADR 0022).
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+use trellis_node::{ProxyStatus, SessionRequest, WriteTag};
+use trellis_types::SessionKey;
+use trellis_wire::beanstalk::{
+    ProtocolError,
+    proxy::{HEARTBEAT_INTERVAL_MS, Notice, ProxyMessage, Secret, Welcome},
+};
+
+use super::outbox::Outbox;
+use crate::node_handle::{NodeHandle, SessionHandle};
+
+/// A connection whose hello the node has accepted.
+pub(super) struct Proxied {
+    key: SessionKey,
+    /// The tag of the request that comes next.
+    next_tag: Option<Box<WriteTag>>,
+    _notices: AbortOnDropHandle<()>,
+}
+
+/// What the reader must do with a line from the proxy.
+pub(super) enum ProxyAction {
+    Nothing,
+    Submit(SessionRequest),
+    HangUp,
+    /// The client's input has ended.
+    End,
+}
+
+impl Proxied {
+    /// Handles a line of a connection, whose `proxied` state is `None` until its hello has been accepted.
+    pub(super) fn on_message<B: NodeHandle>(
+        proxied: &mut Option<Box<Self>>,
+        message: ProxyMessage,
+        (node, session, outbox): (&B, &B::Session, &Arc<Outbox>),
+        body_bytes_max: u32,
+    ) -> ProxyAction {
+        match (message, proxied.as_deref_mut()) {
+            (ProxyMessage::Hello { secret, address }, _) => {
+                let Some(notice) = greeting(node, body_bytes_max) else {
+                    return unknown_command();
+                };
+                outbox.send_notice(&notice);
+                if matches!(notice, Notice::Welcome(_)) {
+                    session.make_resumable();
+                    if let Some(address) = address {
+                        outbox.set_proxied_address(address);
+                    }
+                    let notices = tokio::spawn(send_notices(node.clone(), Arc::clone(outbox)));
+                    *proxied = Some(Box::new(Self {
+                        key: session_key(secret),
+                        next_tag: None,
+                        _notices: AbortOnDropHandle::new(notices),
+                    }));
+                }
+                ProxyAction::Nothing
+            }
+            (_, None) => unknown_command(),
+            (
+                ProxyMessage::Write {
+                    write,
+                    routing_version,
+                    is_repeated,
+                },
+                Some(proxied),
+            ) => {
+                proxied.next_tag = Some(Box::new(WriteTag {
+                    key: proxied.key,
+                    write,
+                    routing_version,
+                    is_repeated,
+                }));
+                ProxyAction::Nothing
+            }
+            (ProxyMessage::Resume(request), Some(proxied)) => {
+                ProxyAction::Submit(session.resume_request(proxied.key, request))
+            }
+            (ProxyMessage::Invalid { error, counter }, _) => {
+                ProxyAction::Submit(SessionRequest::Invalid { error, counter })
+            }
+            (ProxyMessage::HangUp, _) => ProxyAction::HangUp,
+            (ProxyMessage::End, _) => ProxyAction::End,
+        }
+    }
+
+    /// Attaches the preceding write number, if there is one, to a request.
+    pub(super) fn number(&mut self, request: SessionRequest) -> SessionRequest {
+        match self.next_tag.take() {
+            Some(tag) => SessionRequest::Numbered(tag, Box::new(request)),
+            None => request,
+        }
+    }
+}
+
+fn unknown_command() -> ProxyAction {
+    ProxyAction::Submit(SessionRequest::Invalid {
+        error: ProtocolError::UnknownCommand,
+        counter: None,
+    })
+}
+
+/// Returns the reply to a hello, or `None` if the node must treat it as an older release does.
+fn greeting(node: &impl NodeHandle, body_bytes_max: u32) -> Option<Notice> {
+    match node.proxy_status() {
+        (ProxyStatus::Unsupported, _) => None,
+        (ProxyStatus::Available(group, heartbeat), Some(cluster)) => {
+            Some(Notice::Welcome(Welcome {
+                cluster,
+                group,
+                body_bytes_max,
+                heartbeat,
+            }))
+        }
+        _ => Some(Notice::Unavailable),
+    }
+}
+
+/// Hashes the secret, so that the log and backups do not reveal it.
+fn session_key(secret: Secret) -> SessionKey {
+    let hash = trellis_tls::sha256(&secret.0.to_be_bytes());
+    let (words, _) = hash.as_chunks();
+    SessionKey([words[0], words[1]].map(u64::from_be_bytes))
+}
+
+/// Sends heartbeats, and asks the proxy to leave when the node drains. Never returns.
+async fn send_notices(node: impl NodeHandle, outbox: Arc<Outbox>) {
+    let leave = async {
+        node.wait_until_proxies_must_leave().await;
+        outbox.send_notice(&Notice::Leave);
+    };
+    let heartbeats = async {
+        loop {
+            sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
+            if let Some(heartbeat) = node.heartbeat() {
+                outbox.send_notice(&Notice::Heartbeat(heartbeat));
+            }
+        }
+    };
+    tokio::join!(leave, heartbeats);
+}

@@ -1,0 +1,331 @@
+//! The task of one client. It moves bytes between the sockets and the [`Session`], and finds a node whenever the session
+//! asks for one.
+
+use std::{future::poll_fn, io, pin::Pin, task::Poll, time::Duration};
+
+use bytes::{Buf as _, BytesMut};
+use futures::future::BoxFuture;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWrite as _},
+    task::coop::consume_budget,
+    time::{Instant, sleep_until, timeout},
+};
+use trellis_beanstalk::Socket;
+use trellis_wire::beanstalk::proxy::{ProxyMessage, Welcome};
+
+use crate::{
+    context::{NodeStream, ProxyContext},
+    dial::{Dialed, Dialer},
+    nodes::NodeUse,
+    relay,
+    session::{Failure, MoveReason, Session, Step},
+};
+
+/// A read has room for the first number of bytes, or for the second if the previous read had too little.
+const READ_BYTES: (usize, usize) = (1024, 64 * 1024);
+
+/// How long a client may take to read its last replies.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Serves a client until its session ends.
+pub(crate) async fn serve(context: &ProxyContext, client: Socket, hello: ProxyMessage) {
+    let dialer = Dialer::new(context, hello);
+    let dialing = timeout(context.settings.resume_timeout, Box::pin(dialer.dial(None)));
+    let Ok(mut dialed) = dialing.await else {
+        return report(context, &Failure::NoNode, &dialer);
+    };
+    let Some(welcome) = dialed.welcome.take() else {
+        let node = dialed.node.node();
+        context.relay_log.record(&format_args!(
+            "{node} runs an older release, or its feature level is below 4"
+        ));
+        context.metrics.relayed_connections.inc();
+        if Box::pin(relay::relay(&client, dialed.stream)).await.is_ok() {
+            client.close_gracefully();
+        }
+        context.metrics.relayed_connections.dec();
+        return;
+    };
+
+    let mut connection = Connection::new(context, &client, &dialer, welcome, dialed);
+    if let Err(failure) = connection.run().await {
+        report(context, &failure, &dialer);
+    }
+    let last_replies = connection.into_last_replies();
+    if let Ok(Ok(())) = timeout(CLOSE_TIMEOUT, relay::write_all(&client, &last_replies)).await {
+        client.close_gracefully();
+    }
+}
+
+fn report(context: &ProxyContext, failure: &Failure, dialer: &Dialer<'_>) {
+    context.metrics.count_failure(failure);
+    let reason = match failure {
+        Failure::NoNode => {
+            let (limit, errors) = (context.settings.resume_timeout, dialer.describe_errors());
+            format!("{failure} within {limit:?} ({errors})")
+        }
+        _ => failure.to_string(),
+    };
+    context.failure_log.record(&reason);
+}
+
+struct Connection<'a> {
+    context: &'a ProxyContext,
+    client: &'a Socket,
+    dialer: &'a Dialer<'a>,
+    session: Session,
+    /// The connection that the session uses.
+    link: Link,
+    /// The earlier connections. Closing one would start its node's grace period, so they stay open until the session has
+    /// been resumed.
+    previous: Vec<Link>,
+    search: Search<'a>,
+    client_input: ReadBuffer,
+    is_stopping: bool,
+}
+
+struct Link {
+    stream: Box<dyn NodeStream>,
+    node: NodeUse,
+    input: ReadBuffer,
+    /// TLS may have buffered some of the written bytes.
+    needs_flush: bool,
+}
+
+/// The search for another node.
+enum Search<'a> {
+    None,
+    Dialing(BoxFuture<'a, Dialed>),
+    Found(Box<Dialed>),
+}
+
+impl<'a> Connection<'a> {
+    fn new(
+        context: &'a ProxyContext,
+        client: &'a Socket,
+        dialer: &'a Dialer<'a>,
+        welcome: Welcome,
+        dialed: Dialed,
+    ) -> Self {
+        let now = Instant::now();
+        let mut session = Session::new(welcome, context.settings.resume_timeout, now);
+        session.on_node_bytes(&dialed.unread, now);
+        Self {
+            context,
+            client,
+            dialer,
+            session,
+            link: Link::new(dialed),
+            previous: Vec::new(),
+            search: Search::None,
+            client_input: ReadBuffer::default(),
+            is_stopping: false,
+        }
+    }
+
+    async fn run(&mut self) -> Result<(), Failure> {
+        let timer = sleep_until(Instant::now());
+        let stopping = self.context.stopping.cancelled();
+        tokio::pin!(timer, stopping);
+        loop {
+            // A client whose socket is always readable must not keep the thread from the others.
+            consume_budget().await;
+            let now = Instant::now();
+            let step = self
+                .session
+                .advance(matches!(self.search, Search::Found(_)), now);
+            self.report_move();
+            match step {
+                Step::Close(result) => return result,
+                Step::Stay => self.search = Search::None,
+                Step::Search => self.start_search(now),
+                Step::Switch => {
+                    self.switch(now);
+                    continue;
+                }
+            }
+            // Most deadlines only move forward, and resetting a timer for each reply would be slow.
+            let deadline = self.session.deadline(now);
+            if timer.is_elapsed() || deadline < timer.deadline() {
+                timer.as_mut().reset(deadline);
+            }
+            tokio::select! {
+                biased;
+                () = &mut stopping, if !self.is_stopping => {
+                    self.is_stopping = true;
+                    self.session.on_shutdown();
+                }
+                () = self.transfer() => {}
+                () = &mut timer => {}
+            }
+        }
+    }
+
+    /// Performs the first I/O that is possible, and reports it to the session.
+    async fn transfer(&mut self) {
+        let Self {
+            client,
+            session,
+            link,
+            client_input,
+            search,
+            ..
+        } = self;
+        let (is_linked, wants_input) = (session.is_linked(), session.wants_input());
+        let (has_hung_up, is_client_lost) = (session.has_hung_up(), session.is_client_lost());
+        let node_event = link.transfer(&session.to_node);
+        tokio::select! {
+            biased;
+            written = relay::write(client, &session.to_client), if !session.to_client.is_empty() => match written {
+                Ok(count) => consume(&mut session.to_client, count),
+                Err(_) => session.on_client_lost(),
+            },
+            event = node_event, if is_linked => match event {
+                Ok(LinkEvent::Written(count)) => consume(&mut session.to_node, count),
+                Ok(LinkEvent::Read(1..)) => session.on_node_bytes(&link.input.bytes, Instant::now()),
+                Ok(LinkEvent::Read(0)) | Err(_) => session.on_node_lost(Instant::now()),
+            },
+            dialed = search.wait() => *search = Search::Found(Box::new(dialed)),
+            read = relay::read(client, client_input.prepare()), if wants_input => match read {
+                Ok(0) => session.on_input_ended(),
+                Ok(_) => {
+                    session.on_client_bytes(&client_input.bytes, Instant::now());
+                    client_input.on_read();
+                }
+                Err(_) => session.on_client_lost(),
+            },
+            // Unread input hides the end of the stream, but a blocked reserve must end when its client goes away.
+            is_broken = client.wait_hung_up(), if !wants_input && !has_hung_up => match is_broken {
+                Ok(false) => session.on_hang_up(),
+                Ok(true) | Err(_) => session.on_client_lost(),
+            },
+            _ = client.wait_broken(), if has_hung_up && !is_client_lost => session.on_client_lost(),
+        }
+    }
+
+    fn start_search(&mut self, now: Instant) {
+        if matches!(self.search, Search::None) {
+            self.context.nodes.avoid(self.link.node.node(), now);
+            let cluster = self.session.cluster().to_owned();
+            self.search = Search::Dialing(Box::pin(self.dialer.dial(Some(cluster))));
+        }
+    }
+
+    fn switch(&mut self, now: Instant) {
+        if let Search::Found(mut dialed) = std::mem::replace(&mut self.search, Search::None)
+            && let Some(welcome) = dialed.welcome.take()
+        {
+            self.session.switch(welcome, now);
+            self.session.on_node_bytes(&dialed.unread, now);
+            let previous = std::mem::replace(&mut self.link, Link::new(*dialed));
+            self.previous.push(previous);
+        }
+    }
+
+    /// Closes the earlier connections if the session has just been resumed.
+    fn report_move(&mut self) {
+        let Some((reason, pause)) = self.session.take_completed_move() else {
+            return;
+        };
+        self.context.metrics.observe_move(pause);
+        if let Some(first) = std::mem::take(&mut self.previous).first() {
+            let (from, to) = (first.node.node(), self.link.node.node());
+            let reason = match reason {
+                MoveReason::Lost => "closed the connection",
+                MoveReason::Silent => "stopped responding",
+                MoveReason::Draining => "is draining",
+            };
+            let milliseconds = pause.as_millis();
+            let reason = format_args!("{from} {reason}; resumed on {to} after {milliseconds} ms");
+            self.context.move_log.record(&reason);
+        }
+    }
+
+    /// Closes the connections to the nodes, and returns the replies that the client has not read.
+    fn into_last_replies(self) -> BytesMut {
+        self.session.to_client
+    }
+}
+
+enum LinkEvent {
+    Written(usize),
+    /// This many bytes are in [`Link::input`].
+    Read(usize),
+}
+
+impl Link {
+    fn new(dialed: Dialed) -> Self {
+        Self {
+            stream: dialed.stream,
+            node: dialed.node,
+            input: ReadBuffer::default(),
+            needs_flush: false,
+        }
+    }
+
+    /// Writes some of `output` or reads some input, whichever is possible first.
+    async fn transfer(&mut self, output: &[u8]) -> io::Result<LinkEvent> {
+        poll_fn(|cx| {
+            let mut stream = Pin::new(&mut self.stream);
+            if !output.is_empty()
+                && let Poll::Ready(count) = stream.as_mut().poll_write(cx, output)?
+            {
+                self.needs_flush = true;
+                return Poll::Ready(Ok(LinkEvent::Written(count)));
+            }
+            if self.needs_flush && stream.poll_flush(cx)?.is_ready() {
+                self.needs_flush = false;
+            }
+            let count = std::task::ready!(
+                std::pin::pin!(self.stream.read_buf(self.input.prepare())).poll(cx)
+            )?;
+            self.input.on_read();
+            Poll::Ready(Ok(LinkEvent::Read(count)))
+        })
+        .await
+    }
+}
+
+impl Search<'_> {
+    async fn wait(&mut self) -> Dialed {
+        match self {
+            Self::Dialing(dialing) => dialing.await,
+            Self::None | Self::Found(_) => std::future::pending().await,
+        }
+    }
+}
+
+/// The buffer for one read from a socket. It is large only while much data arrives.
+#[derive(Default)]
+struct ReadBuffer {
+    bytes: BytesMut,
+    is_busy: bool,
+}
+
+impl ReadBuffer {
+    /// Discards the bytes of the previous read, and returns the buffer for the next.
+    fn prepare(&mut self) -> &mut BytesMut {
+        let capacity = if self.is_busy {
+            READ_BYTES.1
+        } else {
+            READ_BYTES.0
+        };
+        self.bytes.clear();
+        if self.bytes.capacity() != capacity {
+            self.bytes = BytesMut::with_capacity(capacity);
+        }
+        &mut self.bytes
+    }
+
+    fn on_read(&mut self) {
+        self.is_busy = self.bytes.len() == self.bytes.capacity();
+    }
+}
+
+/// Removes the first `count` bytes, and frees the buffer if nothing is left.
+fn consume(buffer: &mut BytesMut, count: usize) {
+    buffer.advance(count);
+    if buffer.is_empty() {
+        *buffer = BytesMut::new();
+    }
+}

@@ -1,0 +1,57 @@
+//! The settings and the state that all connections share.
+
+use std::{io, time::Duration};
+
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+use trellis_tls::RateLimitedLog;
+
+use crate::{NodeAddress, ProxyMetrics, nodes::Nodes};
+
+/// A connection to a node.
+pub trait NodeStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> NodeStream for T {}
+
+/// Opens a connection to a node. The caller applies a timeout.
+pub type Connector =
+    Box<dyn Fn(&NodeAddress) -> BoxFuture<'static, io::Result<Box<dyn NodeStream>>> + Send + Sync>;
+
+/// The settings of a [`Proxy`](crate::Proxy).
+#[derive(Clone, Copy, Debug)]
+pub struct ProxySettings {
+    /// How long a client waits for a working node before its connection is closed.
+    pub resume_timeout: Duration,
+    /// Further clients are disconnected at once.
+    pub connections_max: usize,
+}
+
+pub(crate) struct ProxyContext {
+    pub(crate) settings: ProxySettings,
+    pub(crate) connector: Connector,
+    pub(crate) nodes: Nodes,
+    pub(crate) metrics: ProxyMetrics,
+    /// Canceled when the proxy begins to shut down.
+    pub(crate) stopping: CancellationToken,
+    pub(crate) refusal_log: RateLimitedLog,
+    pub(crate) move_log: RateLimitedLog,
+    pub(crate) failure_log: RateLimitedLog,
+    pub(crate) relay_log: RateLimitedLog,
+}
+
+impl ProxyContext {
+    pub(crate) fn new(settings: ProxySettings, connector: Connector) -> Self {
+        Self {
+            settings,
+            connector,
+            nodes: Nodes::default(),
+            metrics: ProxyMetrics::default(),
+            stopping: CancellationToken::new(),
+            refusal_log: RateLimitedLog::new("refusing connections"),
+            move_log: RateLimitedLog::new("moved sessions to another node"),
+            failure_log: RateLimitedLog::new("closing connections whose session cannot continue"),
+            relay_log: RateLimitedLog::new("relaying connections without failover"),
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Finds a node that accepts a session.
+//!
+//! The nodes are tried in order. If one has not responded after [`NEXT_ATTEMPT_DELAY`], the next is tried as well, so that
+//! a frozen node or an unreachable machine costs little time.
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::BytesMut;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::{Instant, sleep_until, timeout},
+};
+use trellis_wire::beanstalk::{
+    Reply,
+    client::{NodeMessage, ReplyDecoder},
+    proxy::{Notice, ProxyMessage, Welcome},
+};
+
+use crate::{
+    context::{NodeStream, ProxyContext},
+    nodes::{Node, NodeUse},
+};
+
+const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// The time limit for connecting, the TLS handshake and the reply to the hello.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pause after all nodes have been tried doubles from the first of these values to the second.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
+
+/// A connection to a node that has replied to the hello.
+pub(crate) struct Dialed {
+    pub(crate) stream: Box<dyn NodeStream>,
+    pub(crate) node: NodeUse,
+    /// `None` if the node cannot resume sessions. The connection is then an ordinary one.
+    pub(crate) welcome: Option<Welcome>,
+    /// What the node has sent after its reply.
+    pub(crate) unread: BytesMut,
+}
+
+/// The search of one client for a node.
+pub(crate) struct Dialer<'a> {
+    context: &'a ProxyContext,
+    hello: ProxyMessage,
+    /// The latest error of each node, for the log.
+    errors: Mutex<Vec<(Arc<Node>, io::Error)>>,
+}
+
+impl<'a> Dialer<'a> {
+    pub(crate) fn new(context: &'a ProxyContext, hello: ProxyMessage) -> Self {
+        Self {
+            context,
+            hello,
+            errors: Mutex::default(),
+        }
+    }
+
+    /// Tries the nodes until one accepts. With `cluster`, it accepts only a node that can resume a session of that
+    /// cluster.
+    pub(crate) async fn dial(&self, cluster: Option<String>) -> Dialed {
+        self.errors.lock().clear();
+        let nodes = &self.context.nodes;
+        let mut attempts = FuturesUnordered::new();
+        let mut backoff = BACKOFF.0;
+        loop {
+            for node in nodes.candidates(Instant::now()) {
+                attempts.push(self.attempt(NodeUse::new(&node), cluster.as_deref()));
+                let next_attempt = Instant::now() + NEXT_ATTEMPT_DELAY;
+                tokio::select! {
+                    biased;
+                    Some(result) = attempts.next() => if let Some(dialed) = result { return dialed },
+                    () = sleep_until(next_attempt) => nodes.avoid(&node, next_attempt),
+                }
+            }
+            // The random part keeps the clients of a failed node from retrying all at once.
+            let next_round = Instant::now() + backoff.mul_f32(0.5 + rand::random::<f32>());
+            backoff = BACKOFF.1.min(backoff * 2);
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(result) = attempts.next() => if let Some(dialed) = result { return dialed },
+                    () = sleep_until(next_round) => break,
+                }
+            }
+        }
+    }
+
+    /// Describes why the latest search has found no node.
+    pub(crate) fn describe_errors(&self) -> String {
+        let errors = self.errors.lock();
+        let errors = errors
+            .iter()
+            .map(|(node, error)| format!("{node}: {error}"));
+        match errors.collect::<Vec<_>>().join("; ") {
+            _ if self.context.nodes.candidates(Instant::now()).is_empty() => {
+                "no name in --to has an address".to_owned()
+            }
+            errors if errors.is_empty() => "no node has responded".to_owned(),
+            errors => errors,
+        }
+    }
+
+    async fn attempt(&self, used: NodeUse, cluster: Option<&str>) -> Option<Dialed> {
+        let node = Arc::clone(used.node());
+        let result = timeout(ATTEMPT_TIMEOUT, self.greet(used)).await;
+        let error = match result.unwrap_or_else(|_| Err(io::Error::other("it does not respond"))) {
+            Ok(dialed) => match (cluster, &dialed.welcome) {
+                (Some(_), None) => io::Error::other("it runs an older release"),
+                (Some(cluster), Some(welcome)) if welcome.cluster != cluster => {
+                    io::Error::other("it belongs to another shard or cluster")
+                }
+                _ => return Some(dialed),
+            },
+            Err(error) => {
+                self.context.nodes.avoid(&node, Instant::now());
+                error
+            }
+        };
+        let mut errors = self.errors.lock();
+        errors.retain(|(other, _)| other.address != node.address);
+        errors.push((node, error));
+        None
+    }
+
+    async fn greet(&self, node: NodeUse) -> io::Result<Dialed> {
+        let mut stream = (self.context.connector)(&node.node().address).await?;
+        let mut hello = BytesMut::new();
+        self.hello.encode(&mut hello);
+        stream.write_all(&hello).await?;
+        stream.flush().await?;
+        let mut decoder = ReplyDecoder::new();
+        let reply = loop {
+            if let Some(reply) = decoder.step_with_notices() {
+                break reply;
+            }
+            decoder.buffer_mut().reserve(128);
+            let read = stream.read_buf(decoder.buffer_mut()).await;
+            let explain =
+                |error| trellis_tls::handshake_failure(&error).map_or(error, io::Error::other);
+            if read.map_err(explain)? == 0 {
+                return Err(io::Error::other("it closed the connection"));
+            }
+        };
+        let welcome = match reply {
+            Ok(NodeMessage::Notice(Notice::Welcome(welcome))) => Some(welcome),
+            Ok(NodeMessage::Reply(Reply::UnknownCommand)) => None,
+            Ok(NodeMessage::Notice(Notice::Unavailable)) => {
+                return Err(io::Error::other("it is draining or has no leader"));
+            }
+            _ => {
+                return Err(io::Error::other(
+                    "this is not the beanstalkd port of a node",
+                ));
+            }
+        };
+        Ok(Dialed {
+            stream,
+            node,
+            welcome,
+            unread: decoder.buffer_mut().split(),
+        })
+    }
+}

@@ -1,0 +1,101 @@
+//! The proxy's Prometheus metrics.
+
+use std::time::Duration;
+
+use prometheus_client::{
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::{Registry, Unit},
+};
+
+use crate::session::Failure;
+
+type Labels = [(&'static str, &'static str); 1];
+
+/// The metrics of a proxy. Clones share them.
+#[derive(Clone, Debug)]
+pub struct ProxyMetrics {
+    pub(crate) connections: Gauge,
+    pub(crate) relayed_connections: Gauge,
+    pub(crate) refused_connections: Counter,
+    moved_sessions: Counter,
+    resume_seconds: Histogram,
+    failed_sessions: Family<Labels, Counter>,
+}
+
+impl Default for ProxyMetrics {
+    fn default() -> Self {
+        let failed_sessions = Family::<Labels, Counter>::default();
+        // An alert on an increase would miss the first failure of a series that did not exist before.
+        for reason in Failure::LABELS {
+            drop(failed_sessions.get_or_create(&[("reason", reason)]));
+        }
+        Self {
+            connections: Gauge::default(),
+            relayed_connections: Gauge::default(),
+            refused_connections: Counter::default(),
+            moved_sessions: Counter::default(),
+            resume_seconds: Histogram::new(exponential_buckets(0.005, 2.0, 13)),
+            failed_sessions,
+        }
+    }
+}
+
+impl ProxyMetrics {
+    pub(crate) fn count_failure(&self, failure: &Failure) {
+        let labels = [("reason", failure.label())];
+        self.failed_sessions.get_or_create(&labels).inc();
+    }
+
+    /// Records that a session has continued on another node after `pause`.
+    pub(crate) fn observe_move(&self, pause: Duration) {
+        self.moved_sessions.inc();
+        self.resume_seconds.observe(pause.as_secs_f64());
+    }
+
+    /// Returns how many times a session has moved to another node.
+    pub fn moved_sessions(&self) -> u64 {
+        self.moved_sessions.get()
+    }
+
+    /// Returns a registry with all metrics.
+    pub fn registry(&self) -> Registry {
+        let mut registry = Registry::with_prefix("trellis_proxy");
+        registry.register(
+            "connections",
+            "Open client connections",
+            self.connections.clone(),
+        );
+        registry.register(
+            "relayed_connections",
+            "Open client connections without failover, because they were opened below feature level 4",
+            self.relayed_connections.clone(),
+        );
+        registry.register(
+            "refused_connections",
+            "Client connections that were closed at the connection limit",
+            self.refused_connections.clone(),
+        );
+        registry.register(
+            "moved_sessions",
+            "Sessions that continued on another connection to a node",
+            self.moved_sessions.clone(),
+        );
+        registry.register_with_unit(
+            "resume",
+            "Time from detecting a failed or draining node until the session continued on another",
+            Unit::Seconds,
+            self.resume_seconds.clone(),
+        );
+        registry.register(
+            "failed_sessions",
+            "Client connections that were closed because their session could not continue",
+            self.failed_sessions.clone(),
+        );
+        registry
+    }
+}

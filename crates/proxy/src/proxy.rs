@@ -1,0 +1,115 @@
+//! The proxy's interface: it accepts clients, checks the nodes, and shuts down.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::futures::Notified,
+    time::{sleep, timeout},
+};
+use tokio_util::task::TaskTracker;
+use trellis_beanstalk::{KeepAlive, Listener, Socket};
+use trellis_wire::beanstalk::proxy::{ProxyMessage, Secret};
+
+use crate::{
+    Connector, NodeAddress, ProxyMetrics, ProxySettings, connection, context::ProxyContext,
+    dial::Dialer,
+};
+
+/// The pause after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a health check looks for a node. Kubernetes waits for one second by default.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// A running proxy. Clones share it.
+#[derive(Clone)]
+pub struct Proxy {
+    context: Arc<ProxyContext>,
+    connections: TaskTracker,
+}
+
+impl Proxy {
+    /// Creates a proxy that knows no nodes until [`Self::set_nodes`] is called.
+    pub fn new(settings: ProxySettings, connector: Connector) -> Self {
+        Self {
+            context: Arc::new(ProxyContext::new(settings, connector)),
+            connections: TaskTracker::new(),
+        }
+    }
+
+    /// Replaces the addresses to which new connections are made.
+    pub fn set_nodes(&self, addresses: Vec<NodeAddress>) {
+        self.context.nodes.set(addresses);
+    }
+
+    /// Resolves at the first failure of a node after this call.
+    pub(crate) fn wait_for_node_failure(&self) -> Notified<'_> {
+        self.context.nodes.failed.notified()
+    }
+
+    pub fn metrics(&self) -> &ProxyMetrics {
+        &self.context.metrics
+    }
+
+    /// Accepts and serves clients. Never returns.
+    pub async fn accept(&self, listener: Listener) {
+        loop {
+            match listener.accept().await {
+                Ok((client, address)) => self.serve(client, address),
+                Err(error) => {
+                    self.context.refusal_log.record(&error);
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    /// Serves one client in a task of its own.
+    pub fn serve(&self, client: Socket, address: Option<IpAddr>) {
+        let context = Arc::clone(&self.context);
+        let limit = context.settings.connections_max;
+        if self.connections.len() >= limit {
+            context.metrics.refused_connections.inc();
+            let reason = format_args!("{limit} clients are connected; see --max-connections");
+            return context.refusal_log.record(&reason);
+        }
+        // This fails only if the client has already disconnected, which the connection notices.
+        let _ = client.configure(&KeepAlive::default());
+        // A node shows the address of the proxy for a client on the same machine.
+        let address = address.map(|address| address.to_canonical());
+        let hello = hello(address.filter(|address| !address.is_loopback()));
+        self.connections.spawn(async move {
+            context.metrics.connections.inc();
+            connection::serve(&context, client, hello).await;
+            context.metrics.connections.dec();
+        });
+    }
+
+    /// Checks that a node accepts clients. Returns a description of that node, or of the errors.
+    pub async fn check(&self) -> Result<String, String> {
+        let dialer = Dialer::new(&self.context, hello(None));
+        let dialed = timeout(CHECK_TIMEOUT, dialer.dial(None)).await;
+        let dialed = dialed.map_err(|_| dialer.describe_errors())?;
+        let limitation = match dialed.welcome {
+            Some(_) => "",
+            None => ", but cannot resume sessions below feature level 4",
+        };
+        Ok(format!(
+            "{} accepts clients{limitation}",
+            dialed.node.node()
+        ))
+    }
+
+    /// Disconnects the clients as they finish their jobs, and returns when none is left. New clients are still served,
+    /// but get no jobs.
+    pub async fn drain(&self) {
+        self.context.stopping.cancel();
+        self.connections.close();
+        self.connections.wait().await;
+    }
+}
+
+fn hello(address: Option<IpAddr>) -> ProxyMessage {
+    let secret = Secret(rand::random());
+    ProxyMessage::Hello { secret, address }
+}

@@ -1,0 +1,474 @@
+//! The decisions for one client: what to send to its node, when to move to another one, and when to give up.
+//!
+//! A [`Session`] decodes the client's commands, sends them to the node through a [`Pipeline`], and passes the replies
+//! back. When the node fails, it asks its caller for another one. There it restores the tubes, sends `trellis-resume`,
+//! passes on the replies that the cluster has recorded, and repeats the remaining commands (ADR 0022).
+//!
+//! Invariants:
+//! - The client gets exactly one complete reply to each command, in order, or its connection is closed.
+//! - `quit` and `trellis-end`, which delete the cluster's record of the session, are sent only when every command has
+//!   its reply.
+//!
+//! This module does no I/O and reads no clock. The caller reports events, calls [`Session::advance`], and writes the
+//! output buffers.
+
+mod client_state;
+mod failure;
+mod pipeline;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::time::Instant;
+use trellis_types::ResumeRequest;
+use trellis_wire::beanstalk::{
+    DecodeStep, Decoder, Reply, Request,
+    client::{NodeMessage, ReplyDecoder, encode_request},
+    proxy::{HEARTBEAT_INTERVAL_MS, Notice, ProxyMessage, Welcome},
+};
+
+pub(crate) use self::failure::Failure;
+use self::{
+    client_state::ClientState,
+    pipeline::{Command, CommandKind, Pipeline},
+};
+
+/// A node that has sent nothing for this long has missed two heartbeats, and may have failed.
+const SILENCE_MAX: Duration = Duration::from_millis(HEARTBEAT_INTERVAL_MS * 5 / 2);
+
+/// No further command is sent while the client has this many bytes of replies to read.
+const UNREAD_REPLY_BYTES_MAX: usize = 64 * 1024;
+
+/// While the proxy shuts down, a client without a job is disconnected after it has been idle for this long. This exceeds
+/// the usual gap between `use` and `put`.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+
+/// A session fails after this many moves without a reply or heartbeat in between. A command that makes every node close
+/// the connection would otherwise be repeated forever.
+const FRUITLESS_MOVES_MAX: u32 = 20;
+
+/// What the caller must do.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Keep using the current node.
+    Stay,
+    /// Look for another node, and keep using the current one meanwhile.
+    Search,
+    /// Call [`Session::switch`] with the node that was found.
+    Switch,
+    /// Write the remaining replies, and close the client's connection.
+    Close(Result<(), Failure>),
+}
+
+/// Why a session leaves its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MoveReason {
+    Lost,
+    Silent,
+    Draining,
+}
+
+/// The state of the connection to the current node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Link {
+    Active,
+    /// The node's replies to this many `use`, `watch` and `ignore` commands come next.
+    RestoringTubes(usize),
+    /// The reply to `trellis-resume` comes next.
+    Resuming,
+    /// This many recorded replies come next.
+    Replaying(usize),
+    /// The session has been ended, and the node is about to close the connection.
+    Ending,
+    Lost,
+}
+
+/// How much of its input the client has sent. The variants are in the order in which they can occur.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Input {
+    Open,
+    /// The client has half-closed, but some of its input is still unread.
+    HungUp,
+    /// All input has been read.
+    Ended,
+    /// The client has gone, so replies are discarded.
+    Lost,
+}
+
+pub(crate) struct Session {
+    /// The bytes to write to the client.
+    pub(crate) to_client: BytesMut,
+    /// The bytes to write to the current node.
+    pub(crate) to_node: BytesMut,
+    requests: Decoder,
+    replies: ReplyDecoder,
+    /// The command that has been decoded and must wait for earlier ones.
+    next: Option<Command>,
+    input: Input,
+    pipeline: Pipeline,
+    client: ClientState,
+    /// The current node's welcome, with its latest heartbeat.
+    node: Welcome,
+    link: Link,
+    /// The current node has asked the proxy to leave.
+    is_draining: bool,
+    /// The number of attempts to resume the session.
+    generation: u64,
+    /// See [`FRUITLESS_MOVES_MAX`].
+    fruitless_moves: u32,
+    /// When the current node last sent anything.
+    heard_at: Instant,
+    /// When the client last sent a command or got a reply.
+    active_at: Instant,
+    /// Set while the session has no working node: why, and since when.
+    outage: Option<(MoveReason, Instant)>,
+    completed_move: Option<(MoveReason, Duration)>,
+    resume_timeout: Duration,
+    is_shutting_down: bool,
+    result: Option<Result<(), Failure>>,
+}
+
+impl Session {
+    pub(crate) fn new(node: Welcome, resume_timeout: Duration, now: Instant) -> Self {
+        Self {
+            to_client: BytesMut::new(),
+            to_node: BytesMut::new(),
+            requests: Decoder::new(node.body_bytes_max),
+            replies: ReplyDecoder::new(),
+            next: None,
+            input: Input::Open,
+            pipeline: Pipeline::default(),
+            client: ClientState::default(),
+            node,
+            link: Link::Active,
+            is_draining: false,
+            generation: 0,
+            fruitless_moves: 0,
+            heard_at: now,
+            active_at: now,
+            outage: None,
+            completed_move: None,
+            resume_timeout,
+            is_shutting_down: false,
+            result: None,
+        }
+    }
+
+    /// Returns the ID of the only cluster that can resume this session.
+    pub(crate) fn cluster(&self) -> &str {
+        &self.node.cluster
+    }
+
+    /// Returns whether the connection to the current node is still open.
+    pub(crate) fn is_linked(&self) -> bool {
+        self.link != Link::Lost
+    }
+
+    /// Returns whether the caller should read from the client.
+    pub(crate) fn wants_input(&self) -> bool {
+        self.next.is_none() && self.input < Input::Ended
+    }
+
+    pub(crate) fn has_hung_up(&self) -> bool {
+        self.input >= Input::HungUp
+    }
+
+    pub(crate) fn is_client_lost(&self) -> bool {
+        self.input == Input::Lost
+    }
+
+    /// Returns why the session has moved and how long that took, once after each move.
+    pub(crate) fn take_completed_move(&mut self) -> Option<(MoveReason, Duration)> {
+        self.completed_move.take()
+    }
+
+    pub(crate) fn on_client_bytes(&mut self, bytes: &[u8], now: Instant) {
+        self.active_at = now;
+        self.requests.feed(bytes);
+    }
+
+    /// Handles a half-close that was detected before all of the client's input was read.
+    pub(crate) fn on_hang_up(&mut self) {
+        self.raise_input(Input::HungUp);
+    }
+
+    pub(crate) fn on_input_ended(&mut self) {
+        self.raise_input(Input::Ended);
+    }
+
+    /// Handles a client whose connection has broken. The commands that were not sent yet are dropped.
+    pub(crate) fn on_client_lost(&mut self) {
+        self.to_client.clear();
+        self.drop_client();
+    }
+
+    /// Ends the session as soon as that loses no job and no reply.
+    pub(crate) fn on_shutdown(&mut self) {
+        self.is_shutting_down = true;
+    }
+
+    fn drop_client(&mut self) {
+        self.next = None;
+        self.raise_input(Input::Lost);
+    }
+
+    fn raise_input(&mut self, input: Input) {
+        if !self.has_hung_up() && !matches!(self.link, Link::Ending | Link::Lost) {
+            ProxyMessage::HangUp.encode(&mut self.to_node);
+        }
+        self.input = self.input.max(input);
+    }
+
+    pub(crate) fn on_node_lost(&mut self, now: Instant) {
+        if self.link == Link::Ending {
+            return self.finish(Ok(()));
+        }
+        self.link = Link::Lost;
+        self.outage.get_or_insert((MoveReason::Lost, now));
+    }
+
+    pub(crate) fn on_node_bytes(&mut self, bytes: &[u8], now: Instant) {
+        self.heard_at = now;
+        if self.link == Link::Active && !bytes.is_empty() {
+            self.outage = None;
+        }
+        self.replies.feed(bytes);
+        while self.result.is_none()
+            && let Some(message) = self.replies.step_with_notices()
+        {
+            let message = message.map_err(|error| Failure::Protocol(error.to_string()));
+            if let Err(failure) = message.and_then(|message| self.on_node_message(message, now)) {
+                self.finish(Err(failure));
+            }
+        }
+        release_if_empty(self.replies.buffer_mut());
+    }
+
+    fn on_node_message(&mut self, message: NodeMessage, now: Instant) -> Result<(), Failure> {
+        use NodeMessage::{Notice as FromNode, Reply as ForClient};
+
+        match (message, self.link) {
+            (FromNode(Notice::Heartbeat(heartbeat)), _) => {
+                self.node.heartbeat = heartbeat;
+                self.fruitless_moves = 0;
+            }
+            (FromNode(Notice::Leave), _) => self.is_draining = true,
+            (FromNode(Notice::NotResumed(refusal)), _) => return Err(Failure::Refused(refusal)),
+            (FromNode(Notice::Resumed(count)), Link::Resuming) if count <= self.pipeline.len() => {
+                self.expect(Link::Replaying(count), now);
+            }
+            (ForClient(Reply::Using(_) | Reply::Watching(_)), Link::RestoringTubes(count)) => {
+                self.expect(Link::RestoringTubes(count - 1), now);
+            }
+            (ForClient(_), Link::RestoringTubes(_)) => return Err(Failure::TubeRefused),
+            (ForClient(reply), Link::Replaying(count)) => {
+                self.deliver(&reply, now);
+                self.expect(Link::Replaying(count - 1), now);
+            }
+            (ForClient(reply), Link::Active) if !self.pipeline.is_empty() => {
+                self.deliver(&reply, now)
+            }
+            // The message is not quoted, because it may contain the body of a job.
+            (_, link) => {
+                return Err(Failure::Protocol(format!(
+                    "unexpected message in the state {link:?}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self, reply: &Reply, now: Instant) {
+        self.active_at = now;
+        self.fruitless_moves = 0;
+        if let Some(Command::Valid(request)) = self.pipeline.pop() {
+            self.client.on_reply(&request, reply);
+        }
+        if !self.is_client_lost() {
+            reply.encode(&mut self.to_client);
+        }
+    }
+
+    /// Moves the session to the node that has sent `welcome`. Nothing more is taken from the previous node.
+    pub(crate) fn switch(&mut self, welcome: Welcome, now: Instant) {
+        self.outage.get_or_insert((MoveReason::Draining, now));
+        self.fruitless_moves += 1;
+        if self.fruitless_moves > FRUITLESS_MOVES_MAX {
+            self.finish(Err(Failure::ClosedRepeatedly));
+        }
+        self.node = welcome;
+        self.is_draining = false;
+        self.heard_at = now;
+        self.replies = ReplyDecoder::new();
+        self.to_node.clear();
+        if self.has_hung_up() {
+            ProxyMessage::HangUp.encode(&mut self.to_node);
+        }
+        // The tubes come first, so that an empty tube does not lose its last reference in between.
+        let requests = self.client.restoring_requests();
+        for request in &requests {
+            encode_request(request, &mut self.to_node);
+        }
+        if self.pipeline.has_sent_writes() {
+            self.generation += 1;
+            let request = ResumeRequest {
+                generation: self.generation,
+                first_unanswered: self.pipeline.first_unanswered(),
+                time: self
+                    .pipeline
+                    .oldest_write_time()
+                    .unwrap_or(self.node.heartbeat.time),
+                has_jobs: self.client.has_jobs(),
+                has_hung_up: self.has_hung_up(),
+            };
+            ProxyMessage::Resume(request).encode(&mut self.to_node);
+        }
+        self.expect(Link::RestoringTubes(requests.len()), now);
+    }
+
+    /// Enters a stage of resuming, or a later one if no reply is left to wait for.
+    fn expect(&mut self, stage: Link, now: Instant) {
+        self.link = match stage {
+            Link::RestoringTubes(0) if self.pipeline.has_sent_writes() => Link::Resuming,
+            Link::RestoringTubes(0) | Link::Replaying(0) => {
+                let routing_version = self.node.heartbeat.routing_version;
+                self.pipeline
+                    .repeat(routing_version, now, &mut self.to_node);
+                self.completed_move = self
+                    .outage
+                    .take()
+                    .map(|(reason, since)| (reason, now - since));
+                Link::Active
+            }
+            stage => stage,
+        };
+    }
+
+    /// Sends the commands that may be sent, and decides whether to stay on the current node. `has_other_node` means that
+    /// the search has found one.
+    pub(crate) fn advance(&mut self, has_other_node: bool, now: Instant) -> Step {
+        let is_silent = now >= self.heard_at + SILENCE_MAX;
+        if is_silent {
+            self.outage.get_or_insert((MoveReason::Silent, now));
+        }
+        let has_failed = is_silent || self.link == Link::Lost;
+        let can_move = !self.client.has_jobs_outside(self.node.group);
+        let is_leaving = self.is_draining && self.link == Link::Active && can_move;
+
+        self.decode_next();
+        if self.is_shutting_down && self.is_safe_to_drop(now) {
+            self.drop_client();
+        }
+        // A command for a silent node would carry an old time, and one for a draining node would delay the move.
+        if self.link == Link::Active && !is_silent && !(is_leaving && has_other_node) {
+            self.send_commands(now);
+        }
+        if has_failed && (self.link == Link::Ending || (self.is_done() && !self.client.has_jobs()))
+        {
+            self.finish(Ok(()));
+        }
+        if self.link == Link::Lost && !can_move {
+            self.finish(Err(Failure::JobOfOtherGroup));
+        }
+        if self
+            .outage
+            .is_some_and(|(_, since)| now >= since + self.resume_timeout)
+        {
+            self.finish(Err(Failure::NoNode));
+        }
+
+        match &self.result {
+            Some(result) => Step::Close(result.clone()),
+            None if !(is_leaving || (has_failed && can_move)) => Step::Stay,
+            // A working node finishes its writes first, because one that went to another group could not be repeated.
+            None if has_other_node
+                && (has_failed || self.pipeline.oldest_write_time().is_none()) =>
+            {
+                Step::Switch
+            }
+            None => Step::Search,
+        }
+    }
+
+    /// Returns when to call [`Self::advance`] if no event occurs.
+    pub(crate) fn deadline(&self, now: Instant) -> Instant {
+        let deadlines = [
+            Some(self.heard_at + SILENCE_MAX),
+            self.outage.map(|(_, since)| since + self.resume_timeout),
+            self.is_shutting_down.then(|| self.active_at + QUIET_PERIOD),
+        ];
+        let future = deadlines.into_iter().flatten().filter(|at| *at > now);
+        future.min().unwrap_or(now)
+    }
+
+    fn decode_next(&mut self) {
+        if self.next.is_some() || self.is_client_lost() {
+            return;
+        }
+        match self.requests.step() {
+            DecodeStep::Request(request) => self.next = Some(Command::Valid(request)),
+            DecodeStep::Error { error, counter } => {
+                self.next = Some(Command::Invalid(error, counter))
+            }
+            DecodeStep::NeedMore => release_if_empty(self.requests.buffer_mut()),
+            DecodeStep::Foreign(_) | DecodeStep::Proxy(_) => {
+                self.finish(Err(Failure::ForeignClient))
+            }
+        }
+    }
+
+    fn send_commands(&mut self, now: Instant) {
+        while self.pipeline.has_room()
+            && self.to_client.len() < UNREAD_REPLY_BYTES_MAX
+            && let Some(command) = self.next.take_if(|next| next.kind() != CommandKind::Quit)
+        {
+            if command.kind() == CommandKind::Reserve
+                && self.is_shutting_down
+                && !self.client.has_jobs()
+                && self.pipeline.is_empty()
+            {
+                self.drop_client();
+                break;
+            }
+            self.pipeline
+                .send(command, self.node.heartbeat, now, &mut self.to_node);
+            self.decode_next();
+        }
+        if self.is_done() {
+            match self.next {
+                Some(_) => encode_request(&Request::Quit, &mut self.to_node),
+                None => ProxyMessage::End.encode(&mut self.to_node),
+            }
+            self.link = Link::Ending;
+        }
+    }
+
+    /// Returns whether the client has sent its last command, and all commands have their reply.
+    fn is_done(&self) -> bool {
+        let has_no_more = match &self.next {
+            Some(command) => command.kind() == CommandKind::Quit,
+            None => self.input >= Input::Ended,
+        };
+        has_no_more && self.pipeline.is_empty()
+    }
+
+    /// Returns whether the client has no job, and is only waiting for one or has been idle for a while.
+    fn is_safe_to_drop(&self, now: Instant) -> bool {
+        let is_idle =
+            self.pipeline.is_empty() && self.next.is_none() && now >= self.active_at + QUIET_PERIOD;
+        !self.client.has_jobs() && (is_idle || self.pipeline.is_reserving())
+    }
+
+    fn finish(&mut self, result: Result<(), Failure>) {
+        self.result.get_or_insert(result);
+    }
+}
+
+/// Frees the buffer of an idle connection, which may have grown for a large body.
+fn release_if_empty(buffer: &mut BytesMut) {
+    if buffer.is_empty() {
+        *buffer = BytesMut::new();
+    }
+}

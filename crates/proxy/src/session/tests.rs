@@ -1,0 +1,315 @@
+//! Tests of a session's decisions, as dialogues with its client and its nodes.
+
+use trellis_types::{GroupId, ResumeRefusal, Timestamp};
+use trellis_wire::beanstalk::proxy::Heartbeat;
+
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const PUT: &str = "put 0 0 9 1\r\nx";
+
+/// A job of group 1.
+const REMOTE_JOB: u64 = 1 << 44 | 1;
+
+/// Lines are written and returned with `|` in place of each CRLF.
+struct Fixture {
+    session: Session,
+    now: Instant,
+}
+
+fn welcome(time: u64, routing_version: u64) -> Welcome {
+    Welcome {
+        cluster: "cluster".to_owned(),
+        group: GroupId(0),
+        body_bytes_max: 10,
+        heartbeat: Heartbeat {
+            time: Timestamp(time),
+            routing_version,
+        },
+    }
+}
+
+fn to_bytes(lines: &str) -> Vec<u8> {
+    format!("{lines}|").replace('|', "\r\n").into_bytes()
+}
+
+fn take_lines(buffer: &mut BytesMut) -> String {
+    let text = String::from_utf8_lossy(&buffer.split()).replace("\r\n", "|");
+    text.trim_end_matches('|').to_owned()
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let now = Instant::now();
+        let session = Session::new(welcome(1, 0), TIMEOUT, now);
+        Self { session, now }
+    }
+
+    /// Returns what the session sends to its node next.
+    fn sent(&mut self) -> String {
+        self.step(false);
+        take_lines(&mut self.session.to_node)
+    }
+
+    /// Returns what the client has received.
+    fn received(&mut self) -> String {
+        take_lines(&mut self.session.to_client)
+    }
+
+    fn step(&mut self, has_other_node: bool) -> Step {
+        self.session.advance(has_other_node, self.now)
+    }
+
+    fn client(&mut self, lines: &str) -> String {
+        self.session.on_client_bytes(&to_bytes(lines), self.now);
+        self.sent()
+    }
+
+    fn node(&mut self, lines: &str) -> String {
+        self.session.on_node_bytes(&to_bytes(lines), self.now);
+        self.sent()
+    }
+
+    fn fail_over(&mut self, welcome: Welcome) -> String {
+        self.session.on_node_lost(self.now);
+        assert_eq!(
+            (self.step(false), self.step(true)),
+            (Step::Search, Step::Switch)
+        );
+        self.session.switch(welcome, self.now);
+        self.sent()
+    }
+
+    fn reserve(&mut self, job: u64) {
+        self.client("reserve");
+        self.node(&format!("RESERVED {job} 1|x"));
+        self.received();
+    }
+}
+
+#[test]
+fn only_writes_with_a_recorded_reply_have_commands_behind_them() {
+    let mut fixture = Fixture::new();
+    assert_eq!(
+        fixture.client("delete 1|touch 2|peek 3|delete 3|reserve|stats"),
+        "trellis-write 1 1 1 0 false|delete 1|trellis-write 2 1 1 0 false|touch 2|peek 3"
+    );
+    assert_eq!(fixture.node("DELETED|HEARTBEAT 7 0|TOUCHED"), "");
+    assert_eq!(
+        fixture.node("NOT_FOUND"),
+        "trellis-write 3 3 7 0 false|delete 3|trellis-write 4 3 7 0 false|reserve"
+    );
+    assert_eq!(fixture.node("NOT_FOUND|DEADLINE_SOON"), "stats");
+    assert_eq!(
+        fixture.received(),
+        "DELETED|TOUCHED|NOT_FOUND|NOT_FOUND|DEADLINE_SOON"
+    );
+}
+
+#[test]
+fn a_move_restores_the_tubes_and_repeats_only_the_commands_without_a_reply() {
+    let mut fixture = Fixture::new();
+    for (request, reply) in [
+        ("use a", "USING a"),
+        ("watch b", "WATCHING 2"),
+        ("watch c", "WATCHING 3"),
+        ("watch d", "OUT_OF_MEMORY"),
+        ("ignore default", "WATCHING 2"),
+    ] {
+        fixture.client(request);
+        fixture.node(reply);
+    }
+    fixture.received();
+    fixture.client(&format!("{PUT}|{PUT}|{PUT}|reserve-with-timeout 10"));
+    fixture
+        .session
+        .on_node_bytes(b"INSERTED 1\r\nINSER", fixture.now);
+    fixture.now += Duration::from_millis(2_400);
+    assert_eq!(
+        fixture.fail_over(welcome(9, 0)),
+        "use a|watch c|ignore default|watch b|trellis-resume 1 2 1 false false"
+    );
+    assert_eq!(
+        fixture.node("USING a|WATCHING 2|WATCHING 1|WATCHING 2|RESUMED 1"),
+        ""
+    );
+    assert_eq!(fixture.session.take_completed_move(), None);
+    assert_eq!(
+        fixture.node("INSERTED 2"),
+        "trellis-write 3 3 1 0 false|put 0 0 9 1|x|trellis-write 4 3 1 0 false|reserve-with-timeout 8"
+    );
+    assert_eq!(fixture.received(), "INSERTED 1|INSERTED 2");
+    assert_eq!(
+        fixture.session.take_completed_move(),
+        Some((MoveReason::Lost, Duration::ZERO))
+    );
+}
+
+#[test]
+fn a_session_without_writes_moves_without_the_log() {
+    let mut fixture = Fixture::new();
+    fixture.client("stats");
+    assert_eq!(fixture.fail_over(welcome(9, 0)), "stats");
+}
+
+#[test]
+fn a_write_is_marked_as_repeated_once_a_router_may_have_received_it() {
+    let mut fixture = Fixture::new();
+    fixture.client("kick 1");
+    fixture.fail_over(welcome(2, 3));
+    assert_eq!(
+        fixture.node("RESUMED 0"),
+        "trellis-write 1 1 1 3 false|kick 1"
+    );
+    assert_eq!(
+        fixture.fail_over(welcome(2, 4)),
+        "trellis-resume 2 1 1 false false"
+    );
+    assert_eq!(
+        fixture.node("RESUMED 0"),
+        "trellis-write 1 1 1 3 true|kick 1"
+    );
+    fixture.node("NOT_RESUMED OTHER_GROUP");
+    assert_eq!(
+        fixture.step(false),
+        Step::Close(Err(Failure::Refused(ResumeRefusal::OtherGroup)))
+    );
+}
+
+#[test]
+fn a_silent_node_is_left_only_if_another_is_found_first() {
+    let mut fixture = Fixture::new();
+    fixture.now = fixture.session.deadline(fixture.now);
+    assert_eq!(fixture.step(false), Step::Search);
+    assert_eq!(fixture.client("delete 1"), "");
+    assert_eq!(
+        fixture.node("HEARTBEAT 5 0"),
+        "trellis-write 1 1 5 0 false|delete 1"
+    );
+    assert_eq!(fixture.step(true), Step::Stay);
+
+    fixture.now += SILENCE_MAX;
+    assert_eq!(fixture.step(true), Step::Switch);
+    fixture.now += TIMEOUT;
+    assert_eq!(fixture.step(false), Step::Close(Err(Failure::NoNode)));
+}
+
+#[test]
+fn a_draining_node_is_used_until_another_is_found_and_its_writes_are_answered() {
+    let mut fixture = Fixture::new();
+    fixture.node("LEAVE");
+    assert_ne!(fixture.client("delete 1"), "");
+    fixture
+        .session
+        .on_client_bytes(b"delete 2\r\n", fixture.now);
+    assert_eq!(fixture.step(true), Step::Search);
+    fixture.session.on_node_bytes(b"DELETED\r\n", fixture.now);
+    assert_eq!(fixture.step(true), Step::Switch);
+    assert!(fixture.session.to_node.is_empty());
+}
+
+#[test]
+fn a_job_of_another_group_ties_the_session_to_its_node() {
+    let mut fixture = Fixture::new();
+    fixture.reserve(REMOTE_JOB);
+    fixture.node("LEAVE");
+    assert_eq!(fixture.step(true), Step::Stay);
+    fixture.client(&format!("delete {REMOTE_JOB}"));
+    fixture.node("DELETED");
+    assert_eq!(fixture.step(true), Step::Switch);
+
+    fixture.reserve(REMOTE_JOB);
+    fixture.session.on_node_lost(fixture.now);
+    assert_eq!(
+        fixture.step(true),
+        Step::Close(Err(Failure::JobOfOtherGroup))
+    );
+}
+
+#[test]
+fn the_session_is_ended_only_after_the_last_reply() {
+    for (last_line, hang_up, end) in [("quit", "", "quit"), ("", "trellis-hang-up", "trellis-end")]
+    {
+        let mut fixture = Fixture::new();
+        fixture.client(PUT);
+        match last_line {
+            "" => fixture.session.on_input_ended(),
+            line => fixture
+                .session
+                .on_client_bytes(&to_bytes(line), fixture.now),
+        }
+        assert_eq!(fixture.sent(), hang_up);
+        fixture.fail_over(welcome(1, 0));
+        assert_eq!(fixture.node("RESUMED 1|INSERTED 1"), end);
+        fixture.session.on_node_lost(fixture.now);
+        assert_eq!(
+            (fixture.step(false), &*fixture.received()),
+            (Step::Close(Ok(())), "INSERTED 1")
+        );
+    }
+}
+
+#[test]
+fn the_jobs_of_a_client_that_dies_during_a_failover_are_released() {
+    let mut fixture = Fixture::new();
+    fixture.reserve(1);
+    fixture.session.on_node_lost(fixture.now);
+    fixture.session.on_client_lost();
+    assert_eq!(
+        fixture.fail_over(welcome(9, 0)),
+        "trellis-hang-up|trellis-resume 1 2 9 true true"
+    );
+    assert_eq!(fixture.node("RESUMED 0"), "trellis-end");
+}
+
+#[test]
+fn a_client_cannot_send_the_lines_of_the_proxy() {
+    let mut fixture = Fixture::new();
+    assert_eq!(
+        fixture.client("trellis-end"),
+        "trellis-invalid UNKNOWN_COMMAND -"
+    );
+    fixture.node("UNKNOWN_COMMAND");
+    assert_eq!(
+        fixture.client("put 0 0 9 11|trellis-end"),
+        "trellis-invalid JOB_TOO_BIG cmd-put"
+    );
+}
+
+#[test]
+fn input_is_left_unread_while_the_pipeline_is_full() {
+    let mut fixture = Fixture::new();
+    let limit = trellis_types::limits::RESUMABLE_REPLIES_MAX;
+    let sent = fixture.client(&vec!["touch 1"; limit + 1].join("|"));
+    assert_eq!(
+        (sent.matches("touch").count(), fixture.session.wants_input()),
+        (limit, false)
+    );
+    assert_eq!(fixture.node("TOUCHED").matches("touch").count(), 1);
+    assert!(fixture.session.wants_input());
+}
+
+#[test]
+fn a_command_that_breaks_every_connection_is_not_repeated_forever() {
+    let mut fixture = Fixture::new();
+    fixture.client("peek 1");
+    for _ in 0..=FRUITLESS_MOVES_MAX {
+        fixture.fail_over(welcome(1, 0));
+    }
+    assert_eq!(
+        fixture.step(false),
+        Step::Close(Err(Failure::ClosedRepeatedly))
+    );
+}
+
+#[test]
+fn a_shutdown_lets_a_worker_finish_its_job_and_gives_it_no_other() {
+    let mut fixture = Fixture::new();
+    fixture.reserve(1);
+    fixture.session.on_shutdown();
+    fixture.now += QUIET_PERIOD;
+    fixture.client("delete 1");
+    fixture.node("DELETED");
+    assert_eq!(fixture.client("reserve"), "trellis-hang-up|trellis-end");
+    assert_eq!(fixture.received(), "DELETED");
+}

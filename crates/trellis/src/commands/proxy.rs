@@ -1,0 +1,141 @@
+//! `trellis proxy`: validates the flags, and runs a [`Proxy`] until a signal stops it.
+
+use std::{future::pending, time::Duration};
+
+use futures::future::join_all;
+use tokio::time::timeout;
+use tracing::{info, warn};
+use trellis_beanstalk::{ListenAddress, Listener};
+use trellis_http::ProxyAdminPort;
+use trellis_proxy::{Proxy, ProxySettings, follow_dns, tcp_connector};
+use trellis_tls::ClientTls;
+
+use crate::{
+    args::ProxyArgs,
+    config::settings::parse_listen,
+    exit::{Exit, Failure},
+    serve::{
+        limits::raise_descriptor_limit,
+        signals::{Signals, wait_for_stop_signal},
+        systemd::SystemdNotifier,
+    },
+    telemetry,
+};
+
+/// A client needs one file descriptor for itself and one for its node, and more while it moves to another node.
+const DESCRIPTORS_PER_CLIENT: usize = 4;
+
+pub(super) fn run(args: &ProxyArgs) -> Result<(), Failure> {
+    if args.log_json {
+        telemetry::enable_json();
+    }
+    let addresses = listen_addresses(args)?;
+    let tls = load_tls(args)?;
+    telemetry::init_logging("info", args.log_json, None);
+    let descriptors = raise_descriptor_limit().unwrap_or(usize::MAX);
+    let connections_max = args
+        .max_connections
+        .min(descriptors / DESCRIPTORS_PER_CLIENT);
+    if connections_max < args.max_connections {
+        warn!(
+            connections_max,
+            "the limit on open files allows fewer clients than --max-connections"
+        );
+    }
+    let settings = ProxySettings {
+        resume_timeout: Duration::from_secs(args.resume_timeout),
+        connections_max,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(system_failure)?;
+    let result = runtime.block_on(serve(
+        args,
+        &addresses,
+        Proxy::new(settings, tcp_connector(tls)),
+    ));
+    // A DNS lookup may still be blocking its thread.
+    runtime.shutdown_background();
+    result
+}
+
+async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> Result<(), Failure> {
+    let mut signals = Signals::new()?;
+    let listeners: Result<Vec<_>, _> = addresses.iter().map(Listener::bind).collect();
+    let listeners = listeners.map_err(system_failure)?;
+    let admin = args.admin_listen.map(|address| {
+        let explain = |error| system_failure(format!("cannot listen on {address}: {error}"));
+        ProxyAdminPort::bind(address).map_err(explain)
+    });
+    let admin = admin.transpose()?;
+    for listen in addresses {
+        info!(%listen, "listening for clients");
+    }
+    let notifier = SystemdNotifier::from_env();
+    notifier.notify_ready();
+
+    let serving_admin = async {
+        let Some(admin) = admin else {
+            return pending().await;
+        };
+        let checked = proxy.clone();
+        let check = move || {
+            let proxy = checked.clone();
+            async move { proxy.check().await }
+        };
+        admin.serve(proxy.metrics().registry(), check).await
+    };
+    let stopping = async {
+        wait_for_stop_signal(&mut signals).await;
+        info!("stopping; waiting for clients to finish their jobs");
+        let limit = Duration::from_secs(args.drain_timeout);
+        notifier.extend_stop_timeout(limit);
+        tokio::select! {
+            drained = timeout(limit, proxy.drain()) => if drained.is_err() {
+                warn!("closing the remaining connections, because --drain-timeout has passed");
+            },
+            () = wait_for_stop_signal(&mut signals) => {}
+        }
+    };
+    tokio::select! {
+        biased;
+        () = follow_dns(&proxy, &args.to, args.tls_name.as_deref()) => {}
+        _ = join_all(listeners.into_iter().map(|listener| proxy.accept(listener))) => {}
+        result = serving_admin => result.map_err(system_failure)?,
+        () = stopping => {}
+    }
+    notifier.notify_stopping();
+    Ok(())
+}
+
+fn listen_addresses(args: &ProxyArgs) -> Result<Vec<ListenAddress>, Failure> {
+    let mut addresses = Vec::new();
+    for text in &args.listen {
+        let parsed = parse_listen(text, 11300)
+            .ok()
+            .filter(|_| !text.starts_with("tls:"));
+        let reason = || format!("--listen is {text:?}; expected ADDR, ADDR:PORT or unix:PATH");
+        addresses.extend(parsed.ok_or_else(|| Failure::new(Exit::Usage, reason()))?);
+    }
+    Ok(addresses)
+}
+
+fn load_tls(args: &ProxyArgs) -> Result<Option<ClientTls>, Failure> {
+    if args.to.iter().any(|target| target.is_tls) {
+        let tls = ClientTls::new(args.ca.as_deref(), args.tls_dir.as_deref());
+        return tls
+            .map(Some)
+            .map_err(|error| Failure::new(Exit::Config, error));
+    }
+    if args.ca.is_some() || args.tls_dir.is_some() || args.tls_name.is_some() {
+        let reason =
+            "--ca, --tls-dir and --tls-name need an address of the form tls:HOST:PORT in --to";
+        return Err(Failure::new(Exit::Usage, reason));
+    }
+    Ok(None)
+}
+
+fn system_failure(error: impl ToString) -> Failure {
+    Failure::new(Exit::System, error.to_string())
+}

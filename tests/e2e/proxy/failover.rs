@@ -1,0 +1,218 @@
+//! Nodes that are killed, frozen or drained under the proxy's clients.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+use trellis_testkit::{
+    Roles,
+    admin::http_request,
+    process::{Cluster, Nodes},
+    stats, wait_until,
+};
+use trellis_wire::beanstalk::Reply;
+
+use super::*;
+
+/// A proxy with a busy worker, a waiting worker and a producer on each of three nodes.
+struct Application {
+    proxy: ProxyProcess,
+    busy: Vec<(Client, JobId)>,
+    waiting: Vec<Client>,
+    producers: Vec<Client>,
+}
+
+impl Application {
+    fn start(nodes: &Nodes) -> Self {
+        let proxy = start_proxy((0..3).map(|node| nodes.address(node)), &[]);
+        let three = |tube| [(); 3].map(|()| client(proxy.address, tube));
+        let busy = (0..3).map(|_| busy_worker(proxy.address, "long")).collect();
+        let (mut waiting, producers) = (Vec::from(three("short")), Vec::from(three("short")));
+        for worker in &mut waiting {
+            worker.send(&Request::Reserve).expect("sent");
+        }
+        Self {
+            proxy,
+            busy,
+            waiting,
+            producers,
+        }
+    }
+
+    fn send_puts(&mut self) {
+        for producer in &mut self.producers {
+            producer.send(&put("short")).expect("sent");
+        }
+    }
+
+    /// Asserts that all clients continue as if nothing had happened.
+    fn finish(&mut self) {
+        for producer in &mut self.producers {
+            let reply = producer.receive();
+            assert!(
+                matches!(reply, Ok(Reply::Inserted(_))),
+                "{reply:?}\n{}",
+                self.proxy.log()
+            );
+        }
+        for worker in &mut self.waiting {
+            let Ok(Reply::Reserved { job, .. }) = worker.receive() else {
+                panic!("no job\n{}", self.proxy.log());
+            };
+            assert_eq!(job_stat(worker, job, "reserves"), "1");
+            worker
+                .expect_reply(&Request::Delete(job), &Reply::Deleted)
+                .expect("deleted");
+        }
+        for (worker, job) in &mut self.busy {
+            assert_eq!(job_stat(worker, *job, "reserves"), "1");
+            let bury = Request::Bury {
+                job: *job,
+                priority: Priority(0),
+            };
+            worker
+                .expect_reply(&bury, &Reply::Buried)
+                .expect("the reservation is intact");
+        }
+        assert!(self.proxy.metric("moved_sessions_total") > 0);
+    }
+}
+
+fn total_jobs(address: SocketAddr) -> String {
+    wait_until("statistics", || stats(address))["total-jobs"].clone()
+}
+
+#[test]
+fn clients_notice_no_killed_leader() {
+    let mut nodes = Nodes::start(3);
+    let mut application = Application::start(&nodes);
+    let leader = nodes.leader();
+    application.send_puts();
+    nodes.kill(leader);
+    application.finish();
+    assert_eq!(total_jobs(application.proxy.address), "6");
+}
+
+#[test]
+fn a_frozen_node_executes_nothing_when_it_wakes_up() {
+    let nodes = Nodes::start(3);
+    let mut application = Application::start(&nodes);
+    let follower = (nodes.leader() + 1) % 3;
+    nodes.signal(follower, Signal::STOP);
+    application.send_puts();
+    application.finish();
+    nodes.signal(follower, Signal::CONT);
+    // This put follows any that the node has read from its old connections.
+    wait_until("a put", || {
+        Client::connect(nodes.address(follower))?.put("last", 0)
+    });
+    assert_eq!(total_jobs(nodes.address(follower)), "7");
+}
+
+#[test]
+fn a_rolling_restart_does_not_wait_for_running_jobs() {
+    let mut nodes = Nodes::start(3);
+    let mut application = Application::start(&nodes);
+    for node in 0..3 {
+        assert!(nodes.stop(node).success(), "{}", nodes.log(node));
+        nodes.start_node(node);
+        nodes.wait_until_ready();
+    }
+    application.send_puts();
+    application.finish();
+    assert!(
+        application.proxy.log().contains("is draining; resumed on"),
+        "{}",
+        application.proxy.log()
+    );
+}
+
+#[test]
+fn without_a_majority_the_connection_is_closed_and_the_reason_logged() {
+    let mut nodes = Nodes::start(3);
+    let proxy = start_proxy(
+        (0..3).map(|node| nodes.address(node)),
+        &["--resume-timeout", "1"],
+    );
+    let mut producer = client(proxy.address, "mail");
+    (0..2).for_each(|node| nodes.kill(node));
+    assert!(producer.request(&put("job")).is_err());
+    assert!(
+        proxy
+            .log()
+            .contains("no node could serve the session within 1s"),
+        "{}",
+        proxy.log()
+    );
+    assert_eq!(
+        proxy.metric(r#"failed_sessions_total{reason="no_node"}"#),
+        1
+    );
+}
+
+#[test]
+fn the_jobs_of_a_dead_client_or_proxy_are_released() {
+    let nodes = Nodes::start(1);
+    let mut proxy = start_proxy([nodes.address(0)], &[]);
+    let mut observer = client(nodes.address(0), "mail");
+    let (worker, job) = busy_worker(proxy.address, "mail");
+    drop(worker);
+    assert_eq!(
+        observer.reserve(1).expect("a reply").map(|(job, _)| job),
+        Some(job),
+        "without the grace period"
+    );
+
+    let (_worker, job) = busy_worker(proxy.address, "mail");
+    proxy.process.0.kill().expect("a signal");
+    assert_eq!(
+        observer.reserve(1).expect("a reply"),
+        None,
+        "within the grace period"
+    );
+    assert_eq!(
+        observer.reserve(20).expect("a reply").map(|(job, _)| job),
+        Some(job)
+    );
+}
+
+#[test]
+fn with_shards_a_session_is_resumed_if_its_jobs_are_in_the_shard_of_its_node() {
+    let cluster = Cluster::builder()
+        .groups(2)
+        .nodes(3)
+        .start()
+        .expect("a cluster");
+    let rule = r#"{"pattern":"away","groups":[1]}"#;
+    let placed = http_request(
+        cluster.admin_address(0),
+        "POST",
+        "/v1/routing",
+        rule,
+        Duration::from_secs(30),
+    );
+    assert_eq!(placed.expect("a response").status, 200);
+    let first_group: Vec<_> = (0..3)
+        .map(|node| (node, cluster.admin_address(node)))
+        .collect();
+    let followers = Roles::discover_among(&first_group).followers;
+    // The first connection of a proxy goes to the first node. The second node is in the other shard.
+    let start = || {
+        start_proxy(
+            [followers[0], 3, followers[1]].map(|node| cluster.address(node)),
+            &[],
+        )
+    };
+    let (home_proxy, away_proxy) = (start(), start());
+    let (mut home, job) = busy_worker(home_proxy.address, "home");
+    let (mut away, _) = busy_worker(away_proxy.address, "away");
+    cluster.kill(followers[0]).expect("a signal");
+
+    home.expect_reply(&Request::Touch(job), &Reply::Touched)
+        .expect("the session is resumed");
+    assert_eq!(home_proxy.metric("moved_sessions_total"), 1);
+    assert!(away.receive().is_err());
+    assert_eq!(
+        away_proxy.metric(r#"failed_sessions_total{reason="other_shard"}"#),
+        1
+    );
+}
