@@ -34,6 +34,8 @@ tar --create --gzip --owner=0 --group=0 --file="$out/trellis-$version-linux-$arc
 # The Debian package
 install -D -m 644 deploy/debian/trellis.service "$root/usr/lib/systemd/system/trellis.service"
 install -D -m 644 deploy/debian/trellis.toml "$root/usr/share/doc/trellis/examples/trellis.toml"
+install -D -m 644 deploy/debian/trellis-proxy.service "$root/usr/lib/systemd/system/trellis-proxy.service"
+install -D -m 644 deploy/debian/proxy.env "$root/usr/share/doc/trellis/examples/proxy.env"
 cat LICENSE-MIT LICENSE-APACHE >"$root/usr/share/doc/trellis/copyright"
 install -d "$root/etc/trellis" "$root/usr/share/man/man1" "$root/usr/share/bash-completion/completions" \
     "$root/usr/share/zsh/vendor-completions" "$root/usr/share/fish/vendor_completions.d" "$root/DEBIAN"

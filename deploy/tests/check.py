@@ -1,15 +1,17 @@
 #!/usr/bin/env python3
 """Checks what lies in deploy/ without a cluster, in seconds; `make check` runs it.
 
-  check.py            the chart against every Kubernetes it promises, alerts, dashboard, balancer
+  check.py            the chart against every Kubernetes it promises, the sidecar example, systemd units, alerts, dashboard, balancer
   check.py --write    also writes deploy/kustomize anew, which is rendered from the chart
 """
 import contextlib
 import json
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
+from pathlib import Path
 
 import kubernetes_validate
 import yaml
@@ -19,6 +21,8 @@ from rendering import CHART, DEPLOY, HELM, RefusedError, render
 
 KUSTOMIZE = DEPLOY / "kustomize/trellis.yaml"
 OLDEST = 28  # 1.28, as kubeVersion in Chart.yaml
+SIDECAR = DEPLOY / "examples/proxy-sidecar.yaml"
+OLDEST_WITH_SIDECARS = 29
 
 EVERYTHING = {
     "replicas": 5,
@@ -51,26 +55,62 @@ def problem(text):
     problems.append(text)
 
 
+def versions_from(oldest):
+    newest = int(kubernetes_validate.latest_version().split(".")[1])
+    return [f"1.{minor}" for minor in range(oldest, newest + 1)]
+
+
+def validate(manifest, versions):
+    for version in versions:
+        try:
+            kubernetes_validate.validate(manifest, version, strict=True)
+        except kubernetes_validate.ValidationError as error:
+            problem(f"Kubernetes {version}: {manifest['kind']} {manifest['metadata']['name']}: {error.message}")
+
+
 def check_chart():
     run(HELM, "lint", "--strict", CHART)
-    newest = int(kubernetes_validate.latest_version().split(".")[1])
-    versions = [f"1.{minor}" for minor in range(OLDEST, newest + 1)]
+    versions = versions_from(OLDEST)
     restoring = {**EVERYTHING, "backup": {"claim": "backups", "restore": "trellis-20261222T030000Z.trellis"}}
     recovering = {"recovery": {"pod": "trellis-1", "cluster": "0123456789abcdef"}}
     for values in ({}, {"replicas": 1}, restoring, recovering, EVERYTHING):
         for found in render(values).values():
             if found["apiVersion"].startswith(("monitoring.coreos.com/", "cert-manager.io/")):
                 continue  # other operators'; no schema of Kubernetes has them
-            for version in versions:
-                try:
-                    kubernetes_validate.validate(found, version, strict=True)
-                except kubernetes_validate.ValidationError as error:
-                    problem(f"Kubernetes {version}: {found['kind']} {found['metadata']['name']}: {error.message}")
+            validate(found, versions)
     for values in REFUSED:
         with contextlib.suppress(RefusedError):
             render(values)
             problem(f"the chart's schema accepts {values}")
     print(f"chart: valid for Kubernetes {versions[0]} to {versions[-1]}")
+
+
+def check_sidecar():
+    """The example must be valid, and must name the chart's headless Service and beanstalkd port."""
+    deployment = yaml.safe_load(SIDECAR.read_text())
+    validate(deployment, versions_from(OLDEST_WITH_SIDECARS))
+    [proxy] = deployment["spec"]["template"]["spec"]["initContainers"]
+    services = [found for found in render({}).values() if found["kind"] == "Service"]
+    [name] = [service["metadata"]["name"] for service in services if service["spec"].get("clusterIP") == "None"]
+    [port] = [port["port"] for service in services for port in service["spec"]["ports"] if port["name"] == "beanstalk"]
+    wanted = f"--to={name}.jobs.svc:{port}"
+    if wanted not in proxy["args"]:
+        problem(f"{SIDECAR.name} lacks the argument {wanted}")
+
+
+def check_units():
+    if not shutil.which("systemd-analyze"):
+        print("systemd units: skipped, because systemd-analyze is not installed")
+        return
+    with tempfile.TemporaryDirectory() as directory:
+        for unit in sorted((DEPLOY / "debian").glob("*.service")):
+            # systemd-analyze requires the executable to exist.
+            copy = Path(directory, unit.name)
+            copy.write_text(unit.read_text().replace("=/usr/bin/trellis ", "=/bin/true "))
+            done = subprocess.run(["systemd-analyze", "verify", "--man=no", copy], text=True, capture_output=True, timeout=60)
+            # An unknown key or invalid value causes only a warning.
+            if done.returncode or unit.name in done.stderr:
+                problem(f"{unit.name}: {done.stderr.strip()}")
 
 
 def check_python():
@@ -84,7 +124,10 @@ def check_versions():
     wanted = re.search(r'^version = "(.*)"$', (DEPLOY.parent / "Cargo.toml").read_text(), re.M)[1]
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     image = re.search(r"^ARG VERSION=(.*)$", (DEPLOY / "Dockerfile").read_text(), re.M)[1]
-    for what, found in {"version in Chart.yaml": chart["version"], "appVersion in Chart.yaml": chart["appVersion"], "VERSION in Dockerfile": image}.items():
+    sidecar = re.search(r"image: \S+/trellis:(.*)$", SIDECAR.read_text(), re.M)[1]
+    versions = {"version in Chart.yaml": chart["version"], "appVersion in Chart.yaml": chart["appVersion"], "VERSION in Dockerfile": image,
+                f"the image's tag in {SIDECAR.name}": sidecar}
+    for what, found in versions.items():
         if found != wanted:
             problem(f"{what} is {found}, and Cargo.toml says {wanted}")
 
@@ -134,6 +177,8 @@ def main():
     check_compose()
     check_kustomize("--write" in sys.argv[1:])
     check_chart()
+    check_sidecar()
+    check_units()
     check_python()
     check_monitoring()
     run("haproxy", "-c", "-q", "-f", DEPLOY / "compose/haproxy.cfg")
