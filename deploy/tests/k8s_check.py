@@ -10,7 +10,7 @@ cordon and drain machines. They create namespaces, and delete them afterwards. E
   TEST_IMAGE    an image with sh, nc and wget
   CLIENTS       the number of producers on each queue (2); there are twice as many workers
   STORIES       the names of the tests to run, instead of all
-  POWER_OFF     a command that switches off the machine {node}, or number {n}; needed for power_cut
+  POWER_OFF     a command that switches off the machine {node}, or number {n}; needed for power_cut and proxy_sidecar
   POWER_ON      a command that switches it on again
   VALUES        more arguments for `helm install`
   HELM          the command to use instead of helm
@@ -25,7 +25,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from k8s import changes, disasters, failures, installations, previous
+from k8s import changes, disasters, failures, installations, previous, sidecar
 from k8s.clients import Load, report_loads, start_loads
 from k8s.commands import CheckError
 from k8s.release import Release, namespace
@@ -57,6 +57,7 @@ STANDALONE: list[Test] = [
     installations.api_locked,
     installations.subchart,
     installations.kustomized,
+    sidecar.proxy_sidecar,
     disasters.restore,
     disasters.restore_from_outside,
     disasters.recovery,
@@ -65,6 +66,7 @@ STANDALONE: list[Test] = [
 ]
 NEEDS: dict[Test, str] = {
     failures.power_cut: "POWER_OFF",
+    sidecar.proxy_sidecar: "POWER_OFF",
     previous.from_previous_release: "OLD_IMAGE",
     previous.from_two_machines: "OLD_IMAGE",
 }

@@ -170,6 +170,9 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         if *self.may_be_resumed.get_mut() {
+            if let Some(routing) = &self.routing {
+                routing.send(RouterInput::ProxyLost);
+            }
             self.context.with_sessions(|table| table.detach(self.id));
         }
         if let Some(routing) = &self.routing {

@@ -10,7 +10,7 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 use trellis_wire::beanstalk::{
     Reply,
@@ -24,6 +24,9 @@ use crate::{
 };
 
 const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// The number of concurrent attempts if there is only one address.
+const BALANCER_ATTEMPTS_MAX: usize = 3;
 
 /// The time limit for connecting, the TLS handshake and the reply to the hello.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -64,27 +67,48 @@ impl<'a> Dialer<'a> {
         self.errors.lock().clear();
         let nodes = &self.context.nodes;
         let mut attempts = FuturesUnordered::new();
+        // The node of each attempt in progress.
+        let mut pending: Vec<Arc<Node>> = Vec::new();
         let mut backoff = BACKOFF.0;
         loop {
-            for node in nodes.candidates(Instant::now()) {
-                attempts.push(self.attempt(NodeUse::new(&node), cluster.as_deref()));
-                let next_attempt = Instant::now() + NEXT_ATTEMPT_DELAY;
+            let candidates = nodes.candidates(Instant::now());
+            // A single address may be a load balancer, through which another attempt reaches another node.
+            let attempts_per_node = if candidates.len() == 1 {
+                BALANCER_ATTEMPTS_MAX
+            } else {
+                1
+            };
+            // `None` stands for the pause after the round.
+            for node in candidates.into_iter().map(Some).chain([None]) {
+                let delay = match &node {
+                    Some(node) => {
+                        if pending
+                            .iter()
+                            .filter(|other| Arc::ptr_eq(other, node))
+                            .count()
+                            >= attempts_per_node
+                        {
+                            continue;
+                        }
+                        pending.push(Arc::clone(node));
+                        attempts.push(self.attempt(NodeUse::new(node), cluster.as_deref()));
+                        NEXT_ATTEMPT_DELAY
+                    }
+                    // The random part keeps the clients of a failed node from retrying all at once.
+                    None => backoff.mul_f32(0.5 + rand::random::<f32>()),
+                };
                 tokio::select! {
                     biased;
-                    Some(result) = attempts.next() => if let Some(dialed) = result { return dialed },
-                    () = sleep_until(next_attempt) => nodes.avoid(&node, next_attempt),
+                    Some(result) = attempts.next() => match result {
+                        Ok(dialed) => return dialed,
+                        Err(failed) => if let Some(index) = pending.iter().position(|other| Arc::ptr_eq(other, &failed)) {
+                            pending.swap_remove(index);
+                        },
+                    },
+                    () = sleep(delay) => if let Some(node) = node { nodes.avoid(&node, Instant::now()) },
                 }
             }
-            // The random part keeps the clients of a failed node from retrying all at once.
-            let next_round = Instant::now() + backoff.mul_f32(0.5 + rand::random::<f32>());
             backoff = BACKOFF.1.min(backoff * 2);
-            loop {
-                tokio::select! {
-                    biased;
-                    Some(result) = attempts.next() => if let Some(dialed) = result { return dialed },
-                    () = sleep_until(next_round) => break,
-                }
-            }
         }
     }
 
@@ -103,7 +127,8 @@ impl<'a> Dialer<'a> {
         }
     }
 
-    async fn attempt(&self, used: NodeUse, cluster: Option<&str>) -> Option<Dialed> {
+    /// Returns the node as the error if it does not accept the session.
+    async fn attempt(&self, used: NodeUse, cluster: Option<&str>) -> Result<Dialed, Arc<Node>> {
         let node = Arc::clone(used.node());
         let result = timeout(ATTEMPT_TIMEOUT, self.greet(used)).await;
         let error = match result.unwrap_or_else(|_| Err(io::Error::other("it does not respond"))) {
@@ -112,7 +137,7 @@ impl<'a> Dialer<'a> {
                 (Some(cluster), Some(welcome)) if welcome.cluster != cluster => {
                     io::Error::other("it belongs to another shard or cluster")
                 }
-                _ => return Some(dialed),
+                _ => return Ok(dialed),
             },
             Err(error) => {
                 self.context.nodes.avoid(&node, Instant::now());
@@ -121,8 +146,8 @@ impl<'a> Dialer<'a> {
         };
         let mut errors = self.errors.lock();
         errors.retain(|(other, _)| other.address != node.address);
-        errors.push((node, error));
-        None
+        errors.push((Arc::clone(&node), error));
+        Err(node)
     }
 
     async fn greet(&self, node: NodeUse) -> io::Result<Dialed> {

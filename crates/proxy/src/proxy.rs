@@ -100,8 +100,8 @@ impl Proxy {
         ))
     }
 
-    /// Disconnects the clients as they finish their jobs, and returns when none is left. New clients are still served,
-    /// but get no jobs.
+    /// Disconnects the clients as they finish their jobs, and returns when none is left. New clients are still served
+    /// until they reserve.
     pub async fn drain(&self) {
         self.context.stopping.cancel();
         self.connections.close();

@@ -15,15 +15,15 @@ from .release import DEPLOY, Release
 SCRIPTS = DEPLOY / "tests/load"
 
 
-def start_pod(release: Release, name: str, script: Path, *arguments: str) -> None:
-    """Runs Python with these arguments. The script is in /scripts."""
+def start_pod(release: Release, name: str, script: Path, *arguments: str, **spec: object) -> None:
+    """Runs Python with these arguments. The script is in /scripts. `spec` has further fields of the pod."""
     release.create("ConfigMap", name, data={script.name: script.read_text()})
     container = {
         "image": os.environ.get("CLIENT_IMAGE", "docker.io/library/python:3.13-alpine"),
         "command": ["python3", "-u", *arguments],
         "volumeMounts": [{"name": "scripts", "mountPath": "/scripts"}],
     }
-    release.create_pod(name, container, volumes=[{"name": "scripts", "configMap": {"name": name}}])
+    release.create_pod(name, container, volumes=[{"name": "scripts", "configMap": {"name": name}}], **spec)
     release.kubectl("wait", f"pod/{name}", "--for=condition=Ready", "--timeout=180s")
 
 
@@ -51,14 +51,14 @@ class Client:
 class Load:
     """Producers and workers. The script prints one line for each put, delivery and error."""
 
-    def __init__(self, release: Release, name: str, script: str, port: int) -> None:
+    def __init__(self, release: Release, name: str, script: str, address: str, **spec: object) -> None:
         self.release = release
         self.name = name
         self.events: list[tuple[float, str, list[str]]] = []
         self.reported = 0
         # A worker needs two writes for each job, so fewer workers would build up a backlog.
         producers = int(os.environ.get("CLIENTS", "2"))
-        start_pod(release, name, SCRIPTS / script, f"/scripts/{script}", f"trellis:{port}", str(producers), str(2 * producers))
+        start_pod(release, name, SCRIPTS / script, f"/scripts/{script}", address, str(producers), str(2 * producers), **spec)
         self.reader = threading.Thread(target=self._follow, daemon=True)
         self.reader.start()
         self.wait_for_puts()
@@ -105,7 +105,7 @@ class Load:
 
 def start_loads(release: Release) -> list[Load]:
     """Load on a plain tube and on a managed queue. Needs api.enabled."""
-    return [Load(release, "plain", "load.py", 11300), Load(release, "managed", "managed.py", 11303)]
+    return [Load(release, "plain", "load.py", "trellis:11300"), Load(release, "managed", "managed.py", "trellis:11303")]
 
 
 def report_loads(loads: list[Load], pause_max: float | None) -> None:

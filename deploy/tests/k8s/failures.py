@@ -73,8 +73,8 @@ def majority_away(release: Release) -> None:
 
 def power_cut(release: Release) -> None:
     """Switches off the leader's machine, after moving the leadership away from the clients' machines."""
-    clients = json.loads(release.kubectl("get", "pods", "plain", "managed", "--output=json"))["items"]
-    spared = {pod["spec"]["nodeName"] for pod in clients}
+    pods = json.loads(release.kubectl("get", "pods", "--output=json"))["items"]
+    spared = {pod["spec"]["nodeName"] for pod in pods if pod["metadata"]["name"] in ("plain", "managed")}
     victim, node = next((name, pod["spec"]["nodeName"]) for name, pod in release.pods().items() if pod["spec"]["nodeName"] not in spared)
     if release.leader() != victim:
         release.trellis(victim, "member", "transfer-leader", victim)

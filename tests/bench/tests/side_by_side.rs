@@ -84,6 +84,23 @@ fn the_framework_table_counts_the_commands_and_entries_of_each_pattern() {
 }
 
 #[test]
+fn the_proxy_is_compared_with_a_direct_connection() {
+    let tables = tables(&side_by_side(&[
+        "--tables",
+        "proxy",
+        "--only",
+        "producer",
+        "--pair-seconds",
+        "0.05",
+    ]));
+    let [rows] = &tables[..] else {
+        panic!("{tables:?}")
+    };
+    let [row] = &rows[..] else { panic!("{rows:?}") };
+    assert_is_ratio(&row[3]);
+}
+
+#[test]
 fn builds_and_runtimes_are_compared_in_one_table_each() {
     let baseline = trellis_binary().expect("the server is built");
     let baseline = baseline.to_str().expect("the path is text");

@@ -37,6 +37,7 @@ fn health(proxy: &ProxyProcess) -> (Option<i32>, String) {
 #[test]
 fn invalid_flags_are_named() {
     for (flags, code, message) in [
+        ("--to localhost", 64, "the proxy's own address"),
         ("--to 127.0.0.1:x", 64, "the port must be a number"),
         (
             "--to 127.0.0.1:1 --listen tls:127.0.0.1:2",
@@ -151,7 +152,7 @@ fn a_server_that_cannot_resume_is_relayed() {
 }
 
 #[test]
-fn a_thousand_connections_fit_in_50_mib_and_the_limit_holds() {
+fn a_thousand_connections_need_30_mib_of_heap_and_the_limit_holds() {
     let hard_limit = getrlimit(Resource::Nofile).maximum;
     setrlimit(
         Resource::Nofile,
@@ -171,8 +172,8 @@ fn a_thousand_connections_fit_in_50_mib_and_the_limit_holds() {
     for worker in &mut workers {
         assert!(matches!(worker.receive(), Ok(Reply::Inserted(_))));
     }
-    let peak = proxy.peak_memory().expect("the memory");
-    assert!(peak < 50 << 20, "{peak} bytes");
+    let memory = proxy.memory().expect("the memory");
+    assert!(memory < 30 << 20, "{memory} bytes");
 
     let mut excess = TcpStream::connect(proxy.address).expect("a connection");
     assert_eq!(excess.read(&mut [0]).expect("a close"), 0);

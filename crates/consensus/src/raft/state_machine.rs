@@ -336,6 +336,10 @@ fn may_take_long(entry: &trellis_queue::Entry) -> bool {
             let commands = batches.iter().flat_map(|batch| &batch.items);
             let jobs: u64 = commands
                 .map(|item| match &item.command {
+                    Command::Numbered(numbered) => &numbered.command,
+                    command => command,
+                })
+                .map(|command| match command {
                     Command::Kick { bound, .. } | Command::KickChunk { bound, .. } => {
                         u64::from(*bound)
                     }

@@ -57,6 +57,7 @@ pub(crate) fn connect(
         last_session_number: 0,
         inputs: sender.clone(),
         is_multi_group_waiter: false,
+        is_proxy_lost: false,
     };
     data_plane
         .0
@@ -98,6 +99,8 @@ struct RouterTask {
     inputs: mpsc::UnboundedSender<RouterInput>,
     /// Whether this client is currently counted in `ShardingState::multi_group_waiters`.
     is_multi_group_waiter: bool,
+    /// See [`RouterInput::ProxyLost`].
+    is_proxy_lost: bool,
 }
 
 impl RouterTask {
@@ -167,6 +170,7 @@ impl RouterTask {
     fn on_input(&mut self, input: RouterInput, now: Instant) {
         match input {
             RouterInput::Requests(requests) => self.router.enqueue(requests, now),
+            RouterInput::ProxyLost => self.is_proxy_lost = true,
             RouterInput::HungUp => self.router.on_hang_up(),
             RouterInput::HalfClosed | RouterInput::Disconnected => self.router.on_input_end(),
             RouterInput::Group(group, number, event) => {
@@ -233,8 +237,10 @@ impl RouterTask {
             self.reply_queue.deliver();
         }
         // If the client left without `quit` and the node is not stopping, its reserved messages count as failed in
-        // every group.
-        if close_reason == Some(CloseReason::HalfClosed) && !self.data_plane.0.is_stopping() {
+        // every group. A proxy cannot resume the sessions in other groups, so losing it is the same for those.
+        let has_client_left = close_reason
+            .is_some_and(|reason| reason == CloseReason::HalfClosed || self.is_proxy_lost);
+        if has_client_left && !self.data_plane.0.is_stopping() {
             self.home_session
                 .take()
                 .into_iter()

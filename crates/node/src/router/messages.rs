@@ -75,6 +75,8 @@ pub(crate) enum RouterInput {
     HalfClosed,
     /// The frontend has dropped the session.
     Disconnected,
+    /// The connection from a proxy has broken, and the home session is about to end.
+    ProxyLost,
     /// An event from a group session. The number distinguishes that session from earlier ones in the same group.
     Group(GroupId, u64, GroupEvent),
 }

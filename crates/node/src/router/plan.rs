@@ -187,7 +187,13 @@ impl Router {
             Request::ListTubeUsed => Plan::Reply(SessionReply::Using(self.used.clone())),
             Request::ListTubesWatched => Plan::Reply(SessionReply::Tubes(self.watched.clone())),
 
-            Request::Put { .. } if self.draining => Plan::Reply(SessionReply::Draining),
+            // `DRAINING` says that the put had no effect, which may be false for a repeated one.
+            Request::Put { .. }
+                if self.draining
+                    && !self.may_have_run_elsewhere(index, self.table.owner(&self.used)) =>
+            {
+                Plan::Reply(SessionReply::Draining)
+            }
             Request::Put { .. }
             | Request::PeekReady
             | Request::PeekDelayed

@@ -127,6 +127,8 @@ pub(crate) struct Session {
     completed_move: Option<(MoveReason, Duration)>,
     resume_timeout: Duration,
     is_shutting_down: bool,
+    /// The current node has been told to end the session's reserves, although the client has not hung up.
+    has_canceled_reserve: bool,
     result: Option<Result<(), Failure>>,
 }
 
@@ -152,6 +154,7 @@ impl Session {
             completed_move: None,
             resume_timeout,
             is_shutting_down: false,
+            has_canceled_reserve: false,
             result: None,
         }
     }
@@ -286,6 +289,10 @@ impl Session {
         if let Some(Command::Valid(request)) = self.pipeline.pop() {
             self.client.on_reply(&request, reply);
         }
+        // This timeout would be false.
+        if self.has_canceled_reserve && *reply == Reply::TimedOut && !self.client.has_jobs() {
+            self.drop_client();
+        }
         if !self.is_client_lost() {
             reply.encode(&mut self.to_client);
         }
@@ -300,6 +307,7 @@ impl Session {
         }
         self.node = welcome;
         self.is_draining = false;
+        self.has_canceled_reserve = false;
         self.heard_at = now;
         self.replies = ReplyDecoder::new();
         self.to_node.clear();
@@ -358,8 +366,8 @@ impl Session {
         let is_leaving = self.is_draining && self.link == Link::Active && can_move;
 
         self.decode_next();
-        if self.is_shutting_down && self.is_safe_to_drop(now) {
-            self.drop_client();
+        if self.is_shutting_down && !self.client.has_jobs() {
+            self.disconnect_if_idle(now);
         }
         // A command for a silent node would carry an old time, and one for a draining node would delay the move.
         if self.link == Link::Active && !is_silent && !(is_leaving && has_other_node) {
@@ -454,11 +462,16 @@ impl Session {
         has_no_more && self.pipeline.is_empty()
     }
 
-    /// Returns whether the client has no job, and is only waiting for one or has been idle for a while.
-    fn is_safe_to_drop(&self, now: Instant) -> bool {
-        let is_idle =
-            self.pipeline.is_empty() && self.next.is_none() && now >= self.active_at + QUIET_PERIOD;
-        !self.client.has_jobs() && (is_idle || self.pipeline.is_reserving())
+    /// Disconnects a client that has been idle for a while, and cancels the reserve of one that is waiting for a job.
+    fn disconnect_if_idle(&mut self, now: Instant) {
+        if self.pipeline.is_empty() && self.next.is_none() && now >= self.active_at + QUIET_PERIOD {
+            self.drop_client();
+        } else if self.pipeline.is_reserving()
+            && !std::mem::replace(&mut self.has_canceled_reserve, true)
+        {
+            // A job may already be on its way, and the client must then receive it.
+            ProxyMessage::HangUp.encode(&mut self.to_node);
+        }
     }
 
     fn finish(&mut self, result: Result<(), Failure>) {

@@ -313,3 +313,18 @@ fn a_shutdown_lets_a_worker_finish_its_job_and_gives_it_no_other() {
     assert_eq!(fixture.client("reserve"), "trellis-hang-up|trellis-end");
     assert_eq!(fixture.received(), "DELETED");
 }
+
+#[test]
+fn a_shutdown_cancels_a_reserve_but_delivers_a_job_that_was_on_its_way() {
+    for (reply, received, has_ended) in [
+        ("TIMED_OUT", "", true),
+        ("RESERVED 1 1|x", "RESERVED 1 1|x", false),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.client("reserve");
+        fixture.session.on_shutdown();
+        assert_eq!(fixture.sent(), "trellis-hang-up");
+        assert_eq!(fixture.node(reply).ends_with("trellis-end"), has_ended);
+        assert_eq!(fixture.received(), received);
+    }
+}

@@ -227,7 +227,7 @@ fn reservations_move_with_their_deadlines_however_the_old_session_has_fared() {
         let job = reserve_one(fixture.at(1), old);
         fail(fixture.at(10), old);
         assert_eq!(resume(fixture.at(11), new, with_job()), Ok(Vec::new()));
-        fixture.close(old);
+        fixture.apply_leader_command(LeaderCommand::ExpireIncarnation(old.incarnation));
         let revoke = LeaderCommand::RevokeReservations {
             incarnation: new.incarnation,
             after: Timestamp(0),

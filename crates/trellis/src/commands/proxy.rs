@@ -1,13 +1,17 @@
 //! `trellis proxy`: validates the flags, and runs a [`Proxy`] until a signal stops it.
 
-use std::{future::pending, time::Duration};
+use std::{
+    future::pending,
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use tokio::time::timeout;
 use tracing::{info, warn};
 use trellis_beanstalk::{ListenAddress, Listener};
 use trellis_http::ProxyAdminPort;
-use trellis_proxy::{Proxy, ProxySettings, follow_dns, tcp_connector};
+use trellis_proxy::{Proxy, ProxySettings, Target, follow_dns, tcp_connector};
 use trellis_tls::ClientTls;
 
 use crate::{
@@ -24,6 +28,9 @@ use crate::{
 
 /// A client needs one file descriptor for itself and one for its node, and more while it moves to another node.
 const DESCRIPTORS_PER_CLIENT: usize = 4;
+
+/// How long the process may take to exit after the drain.
+const EXIT_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn run(args: &ProxyArgs) -> Result<(), Failure> {
     if args.log_json {
@@ -90,7 +97,7 @@ async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> R
         wait_for_stop_signal(&mut signals).await;
         info!("stopping; waiting for clients to finish their jobs");
         let limit = Duration::from_secs(args.drain_timeout);
-        notifier.extend_stop_timeout(limit);
+        notifier.extend_stop_timeout(limit + EXIT_TIME_MAX);
         tokio::select! {
             drained = timeout(limit, proxy.drain()) => if drained.is_err() {
                 warn!("closing the remaining connections, because --drain-timeout has passed");
@@ -118,7 +125,24 @@ fn listen_addresses(args: &ProxyArgs) -> Result<Vec<ListenAddress>, Failure> {
         let reason = || format!("--listen is {text:?}; expected ADDR, ADDR:PORT or unix:PATH");
         addresses.extend(parsed.ok_or_else(|| Failure::new(Exit::Usage, reason()))?);
     }
+    for address in &addresses {
+        if args.to.iter().any(|target| is_own_address(target, address)) {
+            let reason = format!(
+                "--to contains the proxy's own address {address}; give --listen another port"
+            );
+            return Err(Failure::new(Exit::Usage, reason));
+        }
+    }
     Ok(addresses)
+}
+
+fn is_own_address(target: &Target, listen: &ListenAddress) -> bool {
+    let ip = match &*target.host {
+        "localhost" => Ok(IpAddr::from(Ipv4Addr::LOCALHOST)),
+        host => host.parse(),
+    };
+    matches!((listen, ip), (ListenAddress::Tcp(own), Ok(ip))
+        if own.port() == target.port && (own.ip() == ip || (own.ip().is_unspecified() && ip.is_loopback())))
 }
 
 fn load_tls(args: &ProxyArgs) -> Result<Option<ClientTls>, Failure> {

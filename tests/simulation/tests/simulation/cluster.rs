@@ -63,17 +63,23 @@ fn a_seed_reproduces_its_history_byte_for_byte() {
 fn the_first_seeds_pass() {
     // These seeds also guard against a leader that proposes ticks in a busy loop after losing its majority, which would
     // stop simulated time.
-    run_seeds("1..4");
+    assert!(
+        run_seeds("1..4", "moved_sessions") > 0,
+        "the proxy moved no session"
+    );
 }
 
 #[test]
 fn more_seeds_pass() {
     // About one seed in three sends a batch of webhooks, so only this test runs enough seeds to expect one.
-    assert!(run_seeds("5..12") > 0, "no seed sent webhooks in a batch");
+    assert!(
+        run_seeds("5..12", "batched_webhooks") > 0,
+        "no seed sent webhooks in a batch"
+    );
 }
 
-/// Runs a range of seeds, which must pass. Returns the number of webhooks that were sent in batches.
-fn run_seeds(range: &str) -> u64 {
+/// Runs a range of seeds, which must pass. Returns the sum of one counter of their results.
+fn run_seeds(range: &str, counter: &str) -> u64 {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let results = dir.path().join("results.jsonl");
     let path = results.to_str().expect("a UTF-8 path");
@@ -87,10 +93,10 @@ fn run_seeds(range: &str) -> u64 {
         output_text(&output)
     );
     let results = std::fs::read_to_string(&results).expect("the results");
-    let batched = results.lines().filter_map(|line| {
-        serde_json::from_str::<serde_json::Value>(line).ok()?["batched_webhooks"].as_u64()
-    });
-    batched.sum()
+    let counts = results
+        .lines()
+        .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok()?[counter].as_u64());
+    counts.sum()
 }
 
 #[test]

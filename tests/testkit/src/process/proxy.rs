@@ -77,11 +77,11 @@ impl ProxyProcess {
         value.unwrap_or_else(|| panic!("no metric {name} in:\n{metrics}"))
     }
 
-    /// Returns the peak of the resident memory, in bytes.
-    pub fn peak_memory(&self) -> io::Result<u64> {
+    /// Returns the resident memory in bytes, without the pages of the executable, whose size depends on the build.
+    pub fn memory(&self) -> io::Result<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.process.0.id()))?;
         let kibibytes = status.lines().find_map(|line| {
-            line.strip_prefix("VmHWM:")?
+            line.strip_prefix("RssAnon:")?
                 .strip_suffix("kB")?
                 .trim()
                 .parse::<u64>()
@@ -89,6 +89,6 @@ impl ProxyProcess {
         });
         kibibytes
             .map(|kibibytes| kibibytes * 1024)
-            .ok_or_else(|| io::Error::other("no VmHWM"))
+            .ok_or_else(|| io::Error::other("no RssAnon"))
     }
 }

@@ -24,19 +24,21 @@ impl ShardedFixture {
         client
     }
 
-    /// Sends one request, and returns whether it was answered with a job ID.
-    fn inserts(&mut self, client: usize, request: SessionRequest) -> bool {
+    fn request(&mut self, client: usize, request: SessionRequest) -> Vec<String> {
         let now = self.groups[&HOME].now;
         self.clients[client].router.enqueue(vec![request], now);
         self.run_until_idle();
-        let replies = self.take_replies(client);
-        replies
-            .iter()
-            .any(|reply| reply.to_lowercase().starts_with("inserted"))
+        self.take_replies(client)
+    }
+
+    /// Like [`Self::first_put_replies`], but returns whether the job was stored.
+    fn first_put(&mut self, client: usize, is_repeated: bool) -> bool {
+        let replies = self.first_put_replies(client, is_repeated);
+        replies.concat().to_lowercase().starts_with("inserted")
     }
 
     /// Sends the first write of the session, from a proxy that knows the first routing table.
-    fn first_put(&mut self, client: usize, is_repeated: bool) -> bool {
+    fn first_put_replies(&mut self, client: usize, is_repeated: bool) -> Vec<String> {
         let time = self.groups[&HOME].machine.now();
         let write = WriteNumber {
             number: 1,
@@ -55,7 +57,7 @@ impl ShardedFixture {
             ttr: Seconds(9),
             body: "job".into(),
         };
-        self.inserts(
+        self.request(
             client,
             SessionRequest::Numbered(Box::new(tag), Box::new(put.into())),
         )
@@ -76,7 +78,7 @@ impl ShardedFixture {
             request,
             worker,
         }));
-        self.inserts(client, SessionRequest::Command(Box::new(resume)));
+        self.request(client, SessionRequest::Command(Box::new(resume)));
     }
 
     fn total_jobs(&self) -> [u64; 2] {
@@ -100,6 +102,15 @@ fn a_write_is_repeated_only_if_no_other_group_can_have_executed_it() {
         assert_eq!(fixture.first_put(client, true), jobs != [0, 0], "{name}");
         assert_eq!(fixture.total_jobs(), jobs, "{name}");
     }
+}
+
+#[test]
+fn drain_mode_does_not_deny_a_put_that_another_group_may_have_stored() {
+    let mut fixture = ShardedFixture::at_level_4();
+    let client = fixture.producer("away");
+    fixture.clients[client].router.draining = true;
+    let replies = fixture.first_put_replies(client, true);
+    assert!(replies.concat().contains("OtherGroup"), "{replies:?}");
 }
 
 #[test]
