@@ -232,7 +232,7 @@ impl<'a> Connection<'a> {
             let (from, to) = (first.node.node(), self.link.node.node());
             let reason = match reason {
                 MoveReason::Lost => "closed the connection",
-                MoveReason::Silent => "stopped responding",
+                MoveReason::Silent => "is silent or has lost its leader",
                 MoveReason::Draining => "is draining",
             };
             let milliseconds = pause.as_millis();

@@ -118,20 +118,30 @@ impl<'a> Dialer<'a> {
         let errors = errors
             .iter()
             .map(|(node, error)| format!("{node}: {error}"));
-        match errors.collect::<Vec<_>>().join("; ") {
-            _ if self.context.nodes.candidates(Instant::now()).is_empty() => {
-                "no name in --to has an address".to_owned()
-            }
-            errors if errors.is_empty() => "no node has responded".to_owned(),
-            errors => errors,
+        match errors.collect::<Vec<_>>() {
+            errors if errors.is_empty() => "no name in --to has an address".to_owned(),
+            errors => errors.join("; "),
         }
     }
 
     /// Returns the node as the error if it does not accept the session.
     async fn attempt(&self, used: NodeUse, cluster: Option<&str>) -> Result<Dialed, Arc<Node>> {
         let node = Arc::clone(used.node());
+        let silence = || match node.address.tls_name {
+            Some(_) => io::Error::other("it does not respond, or this port does not use TLS"),
+            None => io::Error::other("it does not respond"),
+        };
+        // The search may be abandoned before this attempt ends.
+        if !self
+            .errors
+            .lock()
+            .iter()
+            .any(|(other, _)| Arc::ptr_eq(other, &node))
+        {
+            self.errors.lock().push((Arc::clone(&node), silence()));
+        }
         let result = timeout(ATTEMPT_TIMEOUT, self.greet(used)).await;
-        let error = match result.unwrap_or_else(|_| Err(io::Error::other("it does not respond"))) {
+        let error = match result.unwrap_or_else(|_| Err(silence())) {
             Ok(dialed) => match (cluster, &dialed.welcome) {
                 (Some(_), None) => io::Error::other("it runs an older release"),
                 (Some(cluster), Some(welcome)) if welcome.cluster != cluster => {
@@ -166,7 +176,9 @@ impl<'a> Dialer<'a> {
             let explain =
                 |error| trellis_tls::handshake_failure(&error).map_or(error, io::Error::other);
             if read.map_err(explain)? == 0 {
-                return Err(io::Error::other("it closed the connection"));
+                return Err(io::Error::other(
+                    "it closed the connection; it may be full, need tls: or not allow this address",
+                ));
             }
         };
         let welcome = match reply {

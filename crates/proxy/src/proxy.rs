@@ -51,6 +51,19 @@ impl Proxy {
         &self.context.metrics
     }
 
+    /// Logs the events that the rate limit of the log has held back.
+    pub fn flush_logs(&self) {
+        let context = &self.context;
+        for log in [
+            &context.refusal_log,
+            &context.move_log,
+            &context.failure_log,
+            &context.relay_log,
+        ] {
+            log.flush();
+        }
+    }
+
     /// Accepts and serves clients. Never returns.
     pub async fn accept(&self, listener: Listener) {
         loop {

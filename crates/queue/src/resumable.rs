@@ -10,6 +10,8 @@ pub struct ResumableRow {
     pub key: SessionKey,
     /// The generation of the latest [`Command::Resume`](crate::Command::Resume), or 0 if the session has never been resumed.
     pub generation: u64,
+    /// The owner's reservations with a lower sequence number than this came from an earlier owner.
+    pub first_own_sequence: u64,
     pub owner: SessionOwner,
     /// The unacknowledged replies with the numbers of their writes, oldest first.
     pub replies: VecDeque<(u64, WriteReply)>,

@@ -45,7 +45,7 @@ impl ClientTls {
             }
             Ok(config)
         };
-        Reloadable::new("client certificates", files, parse).map(Self)
+        Reloadable::new("TLS to the nodes", files, parse).map(Self)
     }
 
     /// Performs the handshake with a server whose certificate must contain `name`.

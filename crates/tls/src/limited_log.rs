@@ -23,6 +23,8 @@ struct LogState {
     last_logged: Option<Instant>,
     /// The number of occurrences since the last line was logged.
     unlogged: u64,
+    /// The reason for the first of them.
+    reason: String,
 }
 
 impl RateLimitedLog {
@@ -37,18 +39,32 @@ impl RateLimitedLog {
     /// Counts one occurrence, and logs it with `reason` unless a line was logged within the last second.
     pub fn record(&self, reason: &dyn fmt::Display) {
         let mut state = self.state.lock();
-        state.unlogged += 1;
-        if state
+        let is_due = state
             .last_logged
-            .is_none_or(|last| last.elapsed() >= LOG_INTERVAL)
-        {
-            let reason = sanitize(&reason.to_string());
-            tracing::warn!(connections = state.unlogged, why = %reason, "{}", self.message);
-            *state = LogState {
-                last_logged: Some(Instant::now()),
-                unlogged: 0,
-            };
+            .is_none_or(|last| last.elapsed() >= LOG_INTERVAL);
+        state.unlogged += 1;
+        if is_due || state.unlogged == 1 {
+            state.reason = sanitize(&reason.to_string());
         }
+        if is_due {
+            self.write(&mut state);
+        }
+    }
+
+    /// Logs the occurrences since the last line, which would otherwise be counted in the next one.
+    pub fn flush(&self) {
+        let mut state = self.state.lock();
+        if state.unlogged > 0 {
+            self.write(&mut state);
+        }
+    }
+
+    fn write(&self, state: &mut LogState) {
+        tracing::warn!(connections = state.unlogged, why = %state.reason, "{}", self.message);
+        *state = LogState {
+            last_logged: Some(Instant::now()),
+            ..LogState::default()
+        };
     }
 }
 

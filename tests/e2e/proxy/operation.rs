@@ -37,6 +37,11 @@ fn health(proxy: &ProxyProcess) -> (Option<i32>, String) {
 #[test]
 fn invalid_flags_are_named() {
     for (flags, code, message) in [
+        (
+            "--to 127.0.0.1:1 --listen 11400",
+            64,
+            "expected ADDR, ADDR:PORT",
+        ),
         ("--to localhost", 64, "the proxy's own address"),
         ("--to 127.0.0.1:x", 64, "the port must be a number"),
         (

@@ -1,8 +1,9 @@
 //! Tests of the sessions that a proxy resumes on another node (ADR 0022).
 
 use trellis_queue::{
-    Command, CommandReply, CommandStatus, FEATURE_LEVEL, LEVEL_3, LeaderCommand, NumberedCommand,
-    Protocol, ResumeCommand, Row, Setting, UndeliveredJobs, WorkerInfo,
+    Command, CommandReply, CommandStatus, FEATURE_LEVEL, JobRow, JobState, Key, LEVEL_3,
+    LeaderCommand, NumberedCommand, Protocol, ResumeCommand, Row, Setting, UndeliveredJobs,
+    WorkerInfo,
 };
 use trellis_types::{
     JobId, ResumeRefusal, ResumeRequest, SessionId, SessionKey, Timestamp, WriteNumber, limits,
@@ -246,6 +247,34 @@ fn reservations_move_with_their_deadlines_however_the_old_session_has_fared() {
             Some("192.0.2.1")
         );
     }
+}
+
+#[test]
+fn a_moved_reservation_keeps_its_start_and_is_never_undelivered() {
+    let (mut fixture, old, new) = setup();
+    let job = reserve_one(fixture.at(1), old);
+    let start = |fixture: &Fixture| match fixture.machine.row(Key::Job(job)) {
+        Some(Row::Job(JobRow {
+            state: JobState::Reserved { reserved_at, .. },
+            ..
+        })) => reserved_at,
+        other => panic!("the job is not reserved: {other:?}"),
+    };
+    assert!(resume(fixture.at(2), new, with_job()).is_ok());
+    // The new node closes the session before it has applied the reservation.
+    let undelivered = UndeliveredJobs {
+        from_sequence: Some(0),
+        jobs: Vec::new(),
+    };
+    fixture.submit(
+        new,
+        Command::CloseSession {
+            undelivered,
+            lost: true,
+            keep_ms: 2_000,
+        },
+    );
+    assert_eq!(start(&fixture), Timestamp(1_000));
 }
 
 #[test]

@@ -99,6 +99,7 @@ pub(super) fn encode_row(row: &ResumableRow) -> pb::ResumableRow {
     pb::ResumableRow {
         key: encode_key(row.key),
         generation: row.generation,
+        first_own_sequence: row.first_own_sequence,
         owner: Some(owner),
         replies: row.replies.iter().map(encode_reply).collect(),
         reserve: row.reserve.map(|reserve| resumable_row::Reserve {
@@ -137,6 +138,7 @@ pub(super) fn decode_row(row: pb::ResumableRow) -> Option<ResumableRow> {
     Some(ResumableRow {
         key: decode_key(row.key)?,
         generation: row.generation,
+        first_own_sequence: row.first_own_sequence,
         owner,
         replies: row
             .replies
@@ -175,6 +177,7 @@ mod tests {
             let row = ResumableRow {
                 key: SessionKey([6, 7]),
                 generation: 8,
+                first_own_sequence: 11,
                 owner,
                 replies: replies.clone().collect(),
                 reserve: Some(LatestReserve {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use trellis_beanstalk::{ListenAddress, Listener};
 use trellis_http::ProxyAdminPort;
@@ -105,13 +105,21 @@ async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> R
             () = wait_for_stop_signal(&mut signals) => {}
         }
     };
+    let flushing = async {
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            proxy.flush_logs();
+        }
+    };
     tokio::select! {
         biased;
         () = follow_dns(&proxy, &args.to, args.tls_name.as_deref()) => {}
         _ = join_all(listeners.into_iter().map(|listener| proxy.accept(listener))) => {}
         result = serving_admin => result.map_err(system_failure)?,
         () = stopping => {}
+        () = flushing => {}
     }
+    proxy.flush_logs();
     notifier.notify_stopping();
     Ok(())
 }

@@ -80,12 +80,8 @@ impl SessionState {
             RequestState::AwaitingLease(reply, _) => delivered_jobs(reply),
             _ => Vec::new(),
         });
-        // A `Resume` can bring reservations that the client has, and that this node has not applied yet.
-        let is_resuming = self.slots.iter().any(|slot| {
-            matches!(&slot.request, SessionRequest::Command(command) if matches!(**command, Command::Resume(_)))
-        });
         UndeliveredJobs {
-            from_sequence: (!is_resuming).then(|| delivery.next_sequence()),
+            from_sequence: Some(delivery.next_sequence()),
             jobs: withheld
                 .chain(self.undelivered_jobs.iter().copied())
                 .collect(),

@@ -79,7 +79,11 @@ impl Machine {
             .sessions
             .iter()
             .flat_map(|(connection, session)| {
-                let reservations = session.reservations.iter();
+                let first_own = self.first_own_sequence(SessionId {
+                    incarnation,
+                    connection: *connection,
+                });
+                let reservations = session.reservations.range(first_own..);
                 reservations.map(|(sequence, job)| (*sequence, (*job, *connection)))
             })
             .filter(|(_, (job, _))| {

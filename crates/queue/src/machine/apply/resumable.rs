@@ -89,6 +89,7 @@ impl Machine {
         let is_new = self.resumable.get(key).is_none();
         let mut record = self.take_record(key, session);
         record.generation = request.generation;
+        record.first_own_sequence = self.meta.next_sequence;
         match std::mem::replace(&mut record.owner, SessionOwner::Attached(session)) {
             _ if is_new => {}
             SessionOwner::Attached(previous) => {
@@ -191,11 +192,19 @@ impl Machine {
         let moved = Reservation {
             holder,
             deadline: kept.deadline,
-            // The client may have this job, so the new node's delivery lease must not revoke it (ADR 0008).
-            reserved_at: Timestamp(0),
             ..current
         };
         self.transition(kept.job, moved.state(), |_| {});
+    }
+
+    /// Returns the lowest sequence number of a reservation that was made for `session` itself. Its client may have
+    /// received an earlier one through another node, so that is never released as undelivered (ADR 0008).
+    pub(super) fn first_own_sequence(&self, session: SessionId) -> u64 {
+        let record = self
+            .resumable
+            .owned_by(session)
+            .and_then(|key| self.resumable.get(key));
+        record.map_or(0, |record| record.first_own_sequence)
     }
 
     /// Returns whether `job` is a message of a managed queue whose reservation is orphaned because the connection from a
@@ -269,6 +278,7 @@ impl Machine {
             Box::new(ResumableRow {
                 key,
                 generation: 0,
+                first_own_sequence: 0,
                 owner: SessionOwner::Attached(session),
                 replies: VecDeque::with_capacity(1),
                 reserve: None,

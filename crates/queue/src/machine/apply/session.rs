@@ -60,6 +60,7 @@ impl Machine {
         out: &mut Outcome,
     ) {
         self.unblock(session);
+        let first_own = self.first_own_sequence(session);
         match keep_ms {
             0 => self.finish_resumable(session),
             _ => self.detach_resumable(session, self.meta.now.after_ms(keep_ms), lost),
@@ -78,7 +79,7 @@ impl Machine {
         for (sequence, job) in reservations {
             let undelivered = undelivered
                 .from_sequence
-                .is_some_and(|first_undelivered| sequence >= first_undelivered)
+                .is_some_and(|first_undelivered| sequence >= first_undelivered.max(first_own))
                 || undelivered.jobs.contains(&job);
             if undelivered && tracks_undelivered {
                 self.make_ready_undelivered(job, out);

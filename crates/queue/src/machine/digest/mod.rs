@@ -160,6 +160,7 @@ fn resumable_fingerprint(row: &ResumableRow) -> u64 {
     let mut hash = RowHasher::new(17);
     row.key.0.iter().for_each(|word| hash.write_u64(*word));
     hash.write_u64(row.generation);
+    hash.write_u64(row.first_own_sequence);
     match &row.owner {
         SessionOwner::Attached(owner) => hash.write_session(*owner),
         SessionOwner::Detached(detached) => {

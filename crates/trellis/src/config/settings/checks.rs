@@ -258,6 +258,8 @@ pub(crate) fn parse_listen(text: &str, port: u16) -> Result<Vec<ListenAddress>, 
     }
     let resolved = match text.rsplit_once(':') {
         Some(_) => text.to_socket_addrs(),
+        // The resolver would take a port without an address for an IPv4 address.
+        None if matches!(text.parse::<u16>(), Ok(1..)) => Ok(Vec::new().into_iter()),
         None => (text, port).to_socket_addrs(),
     };
     match resolved.map(|addresses| addresses.map(ListenAddress::Tcp).collect::<Vec<_>>()) {
