@@ -95,7 +95,7 @@ pub struct Consumer {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub id_prefix: Option<String>,
-    /// The latest error of this node's deliveries, while none of them succeeds.
+    /// The latest error of a delivery, until one succeeds.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub last_error: Option<String>,

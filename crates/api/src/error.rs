@@ -343,7 +343,7 @@ impl From<QueueError> for Problem {
             ),
             QueueError::QueueFull => (
                 Code::QueueFull,
-                "the queue has reached max_messages or max_bytes",
+                "the queue has reached max_messages or max_bytes, or the cluster's default_max_messages",
             ),
             QueueError::Closed => (
                 Code::QueueClosed,

@@ -24,6 +24,7 @@ pub mod routes;
 pub mod schedules;
 pub mod search;
 pub mod send;
+mod series;
 pub mod settings;
 pub mod sqs;
 pub mod stats;

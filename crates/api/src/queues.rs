@@ -7,9 +7,10 @@ use utoipa::{IntoParams, ToSchema};
 use crate::{
     consumer::{Consumer, NewConsumer},
     fields::{integer, present},
+    series::{Range, Series},
     settings::{ChangedSettings, Settings},
     sqs::SqsSettings,
-    status::QueueStatus,
+    status::{LastFailure, QueueStatus},
 };
 
 /// A managed queue or a plain tube.
@@ -51,7 +52,7 @@ pub struct Queue {
     pub waiting: u64,
     /// The total size of the bodies.
     pub bytes: u64,
-    /// Seconds since the oldest ready message was sent. This is an estimate, which can be too low.
+    /// The longest wait of a ready message in seconds, since it last became ready or a pause ended.
     pub oldest_age_s: Option<u64>,
     /// Seconds until its pause ends; 0 if it is not paused.
     pub pause_left_s: u64,
@@ -61,6 +62,10 @@ pub struct Queue {
     /// The part of `ready` that is dead letters of other queues. A lower bound if the queue also has messages of its own.
     #[serde(default)]
     pub ready_dead_letters: u64,
+    /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = LastFailure, required = false)]
+    pub last_failure: Option<LastFailure>,
     /// Whether it is delivering, and if not, why. Omitted by earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = QueueStatus, required = false)]
@@ -88,6 +93,14 @@ pub struct QueueQuery {
     )]
     #[param(value_type = Sort, required = false, inline)]
     pub sort: Option<Sort>,
+    /// Adds `series`, which covers this period.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[param(value_type = Range, required = false, inline)]
+    pub range: Option<Range>,
     /// The `next` value of the previous page.
     #[serde(default)]
     #[param(required = false)]
@@ -114,6 +127,8 @@ pub enum Sort {
     Oldest,
     /// Most failures within the last hour first.
     Failures,
+    /// Most recent `last_failure` first.
+    LastFailure,
 }
 
 /// A page of queues.
@@ -121,6 +136,10 @@ pub enum Sort {
 pub struct Queues {
     /// Totals of all queues that the token may read, not only of this page.
     pub totals: QueueTotals,
+    /// The events in all managed queues that the token may read, over time. Present if the query has `range`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Series, required = false)]
+    pub series: Option<Series>,
     /// The queues in the requested order.
     pub queues: Vec<QueueSummary>,
     /// The `cursor` of the next page. Omitted on the last page.
@@ -172,18 +191,26 @@ pub struct QueueSummary {
     pub buried: u64,
     /// Workers and webhook senders waiting for a message.
     pub waiting: u64,
-    /// Seconds since the oldest ready message was sent. This is an estimate, which can be too low.
+    /// The longest wait of a ready message in seconds, since it last became ready or a pause ended.
     pub oldest_age_s: Option<u64>,
     /// Seconds until its pause ends; 0 if it is not paused.
     pub pause_left_s: u64,
     /// Failures within the last hour; `null` for a plain tube, which does not count them.
     pub failures_last_hour: Option<u64>,
+    /// Messages dropped within the last hour. Omitted for a plain tube.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub dropped_last_hour: Option<u64>,
     /// Its dead letters: buried messages, and those in dead-letter queues.
     #[serde(default)]
     pub dead: u64,
     /// The part of `ready` that is dead letters of other queues. A lower bound if the queue also has messages of its own.
     #[serde(default)]
     pub ready_dead_letters: u64,
+    /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = LastFailure, required = false)]
+    pub last_failure: Option<LastFailure>,
     /// Whether it is delivering, and if not, why. Omitted by earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = QueueStatus, required = false)]

@@ -10,12 +10,26 @@ pub struct QueueStatus {
     pub code: QueueCondition,
     /// An explanation for people. Its wording may change.
     pub detail: String,
-    /// Whether messages are stuck or refused for a reason that an operator should look at.
+    /// Whether messages are stuck, failing, lost or refused for a reason that an operator should look at.
     pub needs_attention: bool,
 }
 
+/// The latest failed or rejected delivery of a queue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LastFailure {
+    /// The ID of the message, which may no longer exist.
+    pub message_id: String,
+    /// When the delivery failed.
+    #[schema(format = DateTime)]
+    pub at: String,
+    /// Seconds since then.
+    pub age_s: u64,
+    /// The error on one line. Empty if the worker gave none.
+    pub error: String,
+}
+
 /// The condition of a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum QueueCondition {
     /// It is being deleted.
@@ -26,8 +40,14 @@ pub enum QueueCondition {
     OutgoingPaused,
     /// Its webhook is stopped until the consumer is set again.
     ReceiverStopped,
-    /// The latest webhook delivery of the responding node failed.
+    /// Its latest webhook delivery failed.
     ReceiverFailing,
+    /// It has recently discarded messages that exhausted their retries, were rejected or expired.
+    Dropping,
+    /// Messages are ready, and the workers have neither taken, settled nor extended one for longer than its timeout.
+    Stalled,
+    /// Most of its recent deliveries failed.
+    Failing,
     /// As many messages are in flight as `concurrency` allows.
     ConcurrencyLimited,
     /// It is at its rate limit.
@@ -53,12 +73,15 @@ pub enum QueueCondition {
 
 impl QueueCondition {
     /// All conditions of this release.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 17] = [
         Self::Deleting,
         Self::Paused,
         Self::OutgoingPaused,
         Self::ReceiverStopped,
         Self::ReceiverFailing,
+        Self::Dropping,
+        Self::Stalled,
+        Self::Failing,
         Self::ConcurrencyLimited,
         Self::RateLimited,
         Self::BlockedByKey,
@@ -74,5 +97,51 @@ impl QueueCondition {
     pub fn name(self) -> String {
         let value = serde_json::to_value(self).unwrap_or_default();
         value.as_str().unwrap_or_default().to_owned()
+    }
+}
+
+/// Reduces an error to one line, in which an HTML page is replaced by its title. The page may be incomplete.
+pub fn error_line(error: &str) -> String {
+    let lower = error.to_ascii_lowercase();
+    let starts = ["<!doctype html", "<html", "<head>"].map(|tag| lower.find(tag));
+    let text = match starts.into_iter().flatten().min() {
+        None => error.to_owned(),
+        Some(start) => {
+            let content = |tag| {
+                let (_, rest) = error[start + lower[start..].find(tag)?..].split_once('>')?;
+                rest.split('<')
+                    .next()
+                    .filter(|text| !text.trim().is_empty())
+            };
+            let title = content("<title").or_else(|| content("<h1"));
+            format!("{}{}", &error[..start], title.unwrap_or("an HTML page"))
+        }
+    };
+    let words = text.split(|character: char| character.is_whitespace() || character.is_control());
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    words.join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_becomes_one_line_without_html_pages() {
+        for (error, line) in [
+            ("Traceback:\n  KeyError: 'a'\n", "Traceback: KeyError: 'a'"),
+            ("expected <b>, got İ", "expected <b>, got İ"),
+            (
+                "HTTP 502: <HTML>\r\n<head><title>Bad\nGateway</title></head><body>…",
+                "HTTP 502: Bad Gateway",
+            ),
+            ("İ <html><h1 id=a>Not Fou", "İ Not Fou"),
+            (
+                "HTTP 500: <!DOCTYPE html><html><meta char",
+                "HTTP 500: an HTML page",
+            ),
+        ] {
+            assert_eq!(error_line(error), line);
+        }
     }
 }

@@ -85,6 +85,7 @@ pub async fn create_context(
         disk,
         disk_threshold: settings.disk_threshold,
         jobs_max: settings.jobs_max,
+        default_messages_max: settings.default_messages_max,
         member_table: MemberTable::default(),
         applied_info: Arc::default(),
         digest_mismatches: AtomicU64::new(0),

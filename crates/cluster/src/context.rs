@@ -71,6 +71,8 @@ pub struct ClusterContext {
     pub(crate) disk_threshold: DiskThreshold,
     /// The number of jobs that fit in this node's memory.
     pub(crate) jobs_max: u64,
+    /// See [`MemberSettings::default_messages_max`](crate::MemberSettings::default_messages_max).
+    pub(crate) default_messages_max: u64,
     pub(crate) member_table: MemberTable,
     pub(crate) applied_info: Arc<AppliedInfo>,
     /// The number of digest mismatches between replicas. Each is counted once.

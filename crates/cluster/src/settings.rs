@@ -22,6 +22,8 @@ pub struct MemberSettings {
     pub disk_threshold: DiskThreshold,
     /// The number of jobs that fit in this node's memory. The cluster's limit is at most that of its smallest member.
     pub jobs_max: u64,
+    /// The limit on the jobs of a tube that has none of its own, or 0. The leader's value applies.
+    pub default_messages_max: u64,
 }
 
 /// Why [`MemberSettings`] are invalid.
@@ -134,6 +136,7 @@ mod tests {
             join: Vec::new(),
             disk_threshold: DiskThreshold::default(),
             jobs_max: limits::JOBS_MAX_DEFAULT,
+            default_messages_max: 0,
         }
     }
 

@@ -178,10 +178,7 @@ impl Push {
 
     /// Returns whether webhooks and schedules are enabled, as this node has applied it.
     pub fn outgoing(&self) -> OutgoingMode {
-        let cluster_id = self.0.node.cluster().cluster_id().unwrap_or_default();
-        let data_plane = self.0.node.data_plane();
-        let state = data_plane.with_machine(|machine| outgoing::mode(machine, &cluster_id));
-        state.unwrap_or(OutgoingMode::Paused)
+        OutgoingMode::of(&self.0.node)
     }
 
     /// Pauses or resumes all webhooks and schedules of this group.

@@ -37,6 +37,17 @@ pub enum OutgoingMode {
     Restored,
 }
 
+impl OutgoingMode {
+    /// Returns the mode as this node has applied it.
+    pub fn of(node: &Node) -> Self {
+        let cluster_id = node.cluster().cluster_id().unwrap_or_default();
+        let state = node
+            .data_plane()
+            .with_machine(|machine| mode(machine, &cluster_id));
+        state.unwrap_or(Self::Paused)
+    }
+}
+
 fn read_document(machine: &Machine) -> Option<(OutgoingDocument, u64)> {
     let document = machine.document(DocumentKind::Setting, DOCUMENT_NAME)?;
     let stored = serde_json::from_slice(&document.value).ok()?;

@@ -305,4 +305,7 @@ pub enum Setting {
     /// Identifies the cluster that records the message history. The value changes after a restore or recovery, and the
     /// history is then marked as incomplete up to that time. Requires feature level 3.
     HistoryClusterId(u64),
+    /// The maximum number of jobs in each plain tube, and in each queue that has no
+    /// [`messages_max`](crate::managed::Policy::messages_max). 0 is unlimited. Requires feature level 4.
+    DefaultMessagesMax(u64),
 }

@@ -77,6 +77,8 @@ pub struct MetaRow {
     /// The periods that do not count toward retention, oldest first. Each restore from a backup adds one. Empty below
     /// feature level 4.
     pub retention_pauses: Vec<RetentionPause>,
+    /// 0 if there is no such limit, and below feature level 4.
+    pub default_messages_max: u64,
 }
 
 /// The time from a backup to the first entry of the cluster that was restored from it.
@@ -148,7 +150,8 @@ pub struct TubeRow {
     pub references: Vec<IncarnationId>,
     /// The length of the current pause, or 0 if the tube is not paused.
     pub pause: Seconds,
-    /// When the current pause ends. It has no meaning if the tube is not paused.
+    /// When the current pause ends. If the tube is not paused, it is when the last pause ended, or 0 if that is not
+    /// recorded, as below feature level 4.
     pub pause_until: Timestamp,
     /// The number of jobs put into the tube since it was created.
     pub total_jobs: u64,
@@ -173,6 +176,9 @@ pub struct JobRow {
     pub ttr: Seconds,
     pub created: Timestamp,
     pub state: JobState,
+    /// When a ready job became ready. 0 in other states, if it has been ready since it was created, and below feature
+    /// level 4.
+    pub ready_since: Timestamp,
     /// The number of reservations so far. It is also the fencing token of the current one.
     pub reserves: u32,
     /// How many of those reservations no client received.

@@ -114,6 +114,9 @@ pub(crate) struct Config {
     /// Memory budget in bytes, at least 128 MiB. Set it when nodes share a machine (`trellis local` does). 0: the
     /// cgroup limit, or else the system's memory.
     pub memory_bytes_max: u64,
+    /// Maximum number of jobs in each plain tube, and of messages in each queue without `max_messages`, so that one of
+    /// them cannot fill the cluster. 0: no limit. Use the same value on all nodes; the leader's applies.
+    pub default_max_messages: u64,
     /// `linearizable` confirms reads with the leader. `local` does not, but its results are never older than this
     /// node's earlier replies.
     pub reads: String,
@@ -206,6 +209,7 @@ impl Default for Config {
             body_bytes_max: limits::BODY_BYTES_DEFAULT,
             connections_max: limits::CONNECTIONS_MAX_DEFAULT,
             memory_bytes_max: 0,
+            default_max_messages: 0,
             reads: "linearizable".to_owned(),
             node_lease_ms: 10_000,
             keep_reservations: "lease".to_owned(),

@@ -73,7 +73,8 @@ fn each_reason_for_a_stopped_queue_has_a_status() {
         "full --max-messages 2",
         "closed",
     ] {
-        shell.ok(&format!("queues create {settings}"));
+        // With this timeout, the queues whose messages are held do not stall during the test.
+        shell.ok(&format!("queues create {settings} --processing-timeout 1h"));
     }
     for queue in [
         "unstaffed",
@@ -159,6 +160,61 @@ fn each_reason_for_a_stopped_queue_has_a_status() {
 }
 
 #[test]
+fn losses_failures_and_stuck_tubes_show_in_lists_and_metrics() {
+    let shell = Shell::with_server(&binary(), 2);
+    shell.ok("tubes place far --group 1");
+    shell.ok("queues create near --max-retries 0");
+    shell.ok("queues create far --retry-delay 1h --retry-delay-max 1h");
+    for queue in ["near", "far"] {
+        shell
+            .run(&format!("queues send {queue} --lines"), numbers(3))
+            .expect_exit(0, "sent: 3");
+        shell.fail_all(queue, |_| format!("{queue} is down"));
+    }
+    assert!(
+        shell
+            .wait_for_status("near", "dropping")
+            .contains("near is down")
+    );
+    assert!(
+        shell
+            .wait_for_status("far", "failing")
+            .contains("far is down")
+    );
+
+    let list = shell
+        .api()
+        .expect_ok("GET", "/queues?sort=last_failure&range=1h", Value::Null);
+    let steps = list["series"]["steps"].as_array().expect("steps");
+    let sum = |event: &str| {
+        steps
+            .iter()
+            .filter_map(|step| step[event].as_u64())
+            .sum::<u64>()
+    };
+    assert_eq!((steps.len(), sum("failed"), sum("dropped")), (60, 6, 3));
+    let mut errors = [0, 1].map(|index| text(&list["queues"][index]["last_failure"]["error"]));
+    errors.sort();
+    assert_eq!(errors, ["far is down", "near is down"]);
+
+    // A paused tube with a ready job needs attention at once.
+    shell.ok("queues create source");
+    shell.ok("queues send source 1");
+    shell.ok("queues move source --to default --state ready --yes");
+    shell.ok("queues pause default");
+    shell.ok("queues list").expect_exit(0, "default");
+    let tubes = shell.ok(&format!(
+        "tubes list --addr {}",
+        shell.cluster.admin_address(0)
+    ));
+    tubes.expect_exit(0, "paused: needs attention");
+    shell.wait_for_metrics(&[
+        r#"queue_status{queue="near",status="dropping"} 1"#,
+        r#"queue_status{queue="default",status="paused"} 1"#,
+    ]);
+}
+
+#[test]
 fn a_failing_stopped_or_paused_webhook_has_a_status() {
     let shell = Shell::new();
     for (queue, status) in [("down", 503), ("gone", 410)] {
@@ -233,16 +289,36 @@ fn dead_letters_are_counted_and_handled_by_source_and_cause() {
     ]);
     assert_eq!(causes("queues causes orders --json"), all);
     assert_eq!(causes("queues causes failed --state ready --json"), all);
+    assert_eq!(causes("queues causes failed --json"), all);
     assert_eq!(shell.get("orders")["dead"], 1_500);
     assert_eq!(shell.get("failed")["ready_dead_letters"], 1_500);
     shell.wait_for_status("failed", "holds_dead_letters");
     let list = shell.api().expect_ok("GET", "/queues", Value::Null);
     let admin_list = get(shell.cluster.admin_address(0), "/v1/queues").expect("a list");
     assert!(
-        admin_list.contains("orders") && !admin_list.contains("status"),
+        admin_list.contains("orders")
+            && !admin_list.contains("HTTP 404")
+            && !admin_list.contains("last_failure"),
         "{admin_list}"
     );
     assert_eq!(list["totals"]["ready_dead_letters"], 1_500);
+    for queue in ["orders", "failed"] {
+        let page = shell
+            .ok(&format!("queues dead-letters {queue} --error 404 --json"))
+            .json();
+        assert_eq!(page["messages"][0]["body"], 3, "{queue}");
+        let next = format!(
+            "queues dead-letters {queue} --limit 1 --cursor {}",
+            text(&page["next"])
+        );
+        shell.ok(&next).expect_exit(0, "msg_");
+        shell
+            .ok(&format!("queues list --prefix {queue}"))
+            .expect_exit(0, "(1500 dead)");
+        shell
+            .ok(&format!("queues stats {queue}"))
+            .expect_exit(0, "dead letters: 1500");
+    }
 
     shell
         .run("queues purge orders --error '' --yes", "")

@@ -244,6 +244,7 @@ impl Cluster {
                 join: host.join.clone(),
                 disk_threshold: DiskThreshold::default(),
                 jobs_max: limits::JOBS_MAX_DEFAULT,
+                default_messages_max: 0,
             },
             version: "0.0.0-test".to_owned(),
         };

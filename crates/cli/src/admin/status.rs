@@ -62,6 +62,8 @@ const STATUS_SECTIONS: [&[&str]; 4] = [
     &[
         "jobs",
         "jobs_max",
+        "memory_used_bytes",
+        "memory_allowed_bytes",
         "tubes",
         "job_bytes",
         "job_bytes_max",

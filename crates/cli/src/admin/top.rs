@@ -7,18 +7,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use serde::Deserialize as _;
 use serde_json::Value;
+use trellis_api::queues::QueueSummary;
 
 use super::status::{format_readiness, member_table};
 use crate::{
     args::AdminArgs,
     client::Client,
     exit::Failure,
-    output::{
-        print,
-        table::{QueueRow, queue_table},
-        unreachable_groups_warning,
-    },
+    output::{print, table::queue_table, unreachable_groups_warning},
 };
 
 /// The sort order of tubes.
@@ -108,7 +106,7 @@ fn format_screen(status: &Value, page: &Value, rate: Option<f64>) -> String {
         text,
         "leader {}; {} ready, {} in flight, {} delayed, {} buried; {} workers or webhook senders waiting; {} puts/s\n",
         status["leader"].as_str().unwrap_or("none"),
-        count("ready"),
+        count("ready").saturating_sub(count("ready_dead_letters")),
         count("in_flight"),
         count("delayed"),
         count("buried"),
@@ -122,21 +120,7 @@ fn format_screen(status: &Value, page: &Value, rate: Option<f64>) -> String {
 }
 
 fn tube_table(page: &Value) -> String {
-    let rows = page["queues"].as_array().into_iter().flatten().map(|tube| {
-        let count = |key: &str| tube[key].as_u64().unwrap_or_default();
-        QueueRow {
-            name: tube["name"].as_str().unwrap_or_default(),
-            counts: ["ready", "in_flight", "delayed", "buried", "waiting"].map(count),
-            oldest_age_s: tube["oldest_age_s"].as_u64(),
-            note: if count("pause_left_s") > 0 {
-                "paused"
-            } else {
-                ""
-            }
-            .to_owned(),
-        }
-    });
-    let rows: Vec<_> = rows.collect();
+    let rows = Vec::<QueueSummary>::deserialize(&page["queues"]).unwrap_or_default();
     let mut text = queue_table("tube", &rows);
     let total = page["totals"]["queues"].as_u64().unwrap_or_default();
     if total > rows.len() as u64 {
@@ -153,7 +137,13 @@ mod tests {
 
     #[test]
     fn a_truncated_table_shows_the_total() {
-        let queue = json!({"name": "mail", "ready": 3, "oldest_age_s": 7_300, "pause_left_s": 5});
+        let queue = QueueSummary {
+            name: "mail".to_owned(),
+            ready: 3,
+            oldest_age_s: Some(7_300),
+            pause_left_s: 5,
+            ..QueueSummary::default()
+        };
         let page = json!({"totals": {"queues": 7}, "queues": [queue]});
         let text = tube_table(&page);
         let lines: Vec<&str> = text.lines().collect();

@@ -1,6 +1,8 @@
 //! Formatting of tables.
 
-use super::text::format_duration;
+use trellis_api::{queues::QueueSummary, status::QueueStatus};
+
+use super::text::{format_duration, one_line};
 
 /// Formats rows as left-aligned columns.
 pub fn align_columns<const N: usize>(rows: &[[String; N]]) -> String {
@@ -22,35 +24,64 @@ pub fn align_columns<const N: usize>(rows: &[[String; N]]) -> String {
     lines.collect()
 }
 
-/// A queue or tube, from the API or the admin port.
-pub(crate) struct QueueRow<'a> {
-    pub name: &'a str,
-    /// The numbers of ready, in-flight, delayed and buried messages, and of waiting workers.
-    pub counts: [u64; 5],
-    pub oldest_age_s: Option<u64>,
-    /// Text at the end of the row.
-    pub note: String,
+/// Formats a status as its name and, if it has one, its explanation.
+pub(crate) fn format_status(status: &QueueStatus) -> String {
+    match status.detail.as_str() {
+        "" => status_name(status),
+        detail => format!("{}: {}", status_name(status), one_line(detail)),
+    }
 }
 
-/// Formats a table of queues or tubes. `heading` is the title of the name column.
-pub(crate) fn queue_table(heading: &str, rows: &[QueueRow<'_>]) -> String {
+fn status_name(status: &QueueStatus) -> String {
+    status.code.name().replace('_', " ")
+}
+
+/// The status, with its explanation if it needs attention, and the number of dead letters.
+fn status_cell(queue: &QueueSummary) -> String {
+    let status = match &queue.status {
+        // The admin port gives no explanation.
+        Some(status) if status.needs_attention && status.detail.is_empty() => {
+            format!("{}: needs attention", status_name(status))
+        }
+        Some(status) if status.needs_attention => format_status(status),
+        Some(status) => status_name(status),
+        None if queue.pause_left_s > 0 => "paused".to_owned(),
+        None => String::new(),
+    };
+    match queue.dead + queue.ready_dead_letters {
+        0 => status,
+        dead => format!("{status} ({dead} dead)"),
+    }
+}
+
+/// Formats a table of queues or tubes. `heading` is the title of the name column. Dead letters that wait in a
+/// dead-letter queue are counted as dead, not as ready.
+pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
     // The width is capped, because a name may have 200 bytes and must not widen every row.
-    let width = rows.iter().map(|row| row.name.len()).max();
-    let width = width.unwrap_or_default().clamp(4, 40);
+    let width = queues.iter().map(|queue| queue.name.len()).max();
+    let width = width.unwrap_or_default().clamp(heading.len(), 40);
     let mut text = format!(
-        "{heading:width$} {:>9} {:>9} {:>9} {:>9} {:>8} {:>8}\n",
+        "{heading:width$} {:>9} {:>9} {:>9} {:>9} {:>8} {:>8}  status\n",
         "ready", "in flight", "delayed", "buried", "waiting", "oldest"
     );
-    for row in rows {
-        let [ready, in_flight, delayed, buried, waiting] = row.counts;
-        let oldest = row
-            .oldest_age_s
-            .map_or_else(|| "-".to_owned(), format_duration);
-        let gap = if row.note.is_empty() { "" } else { "  " };
-        text += &format!(
-            "{:width$} {ready:>9} {in_flight:>9} {delayed:>9} {buried:>9} {waiting:>8} {oldest:>8}{gap}{}\n",
-            row.name, row.note
+    for queue in queues {
+        let QueueSummary {
+            name,
+            in_flight,
+            delayed,
+            buried,
+            waiting,
+            ..
+        } = queue;
+        let ready = queue.ready.saturating_sub(queue.ready_dead_letters);
+        let oldest = queue.oldest_age_s.filter(|_| ready > 0);
+        let oldest = oldest.map_or_else(|| "-".to_owned(), format_duration);
+        let line = format!(
+            "{name:width$} {ready:>9} {in_flight:>9} {delayed:>9} {buried:>9} {waiting:>8} {oldest:>8}  {}",
+            status_cell(queue).trim_start()
         );
+        text += line.trim_end();
+        text.push('\n');
     }
     text
 }

@@ -13,18 +13,43 @@ use crate::{
     args::CommonArgs,
     client::queue_name,
     exit::Failure,
-    output::{message_count, one_line, table::align_columns},
+    output::{message_count, notice, one_line, table::align_columns},
 };
 
 pub(super) fn list(queue: &str, state: MessageState, common: &CommonArgs) -> Result<(), Failure> {
-    let query = CauseQuery { state: Some(state) };
-    let request = ListCauses::request(queue_name(queue)?, ()).with_query(query);
-    common.print(&common.connect()?.call(&request)?, |found: Causes| {
+    let (client, name) = (common.connect()?, queue_name(queue)?);
+    let count = |state| {
+        let query = CauseQuery { state: Some(state) };
+        client.call(&ListCauses::request(name.clone(), ()).with_query(query))
+    };
+    let mut response = count(state)?;
+    // The dead letters that a queue holds for other queues are ready in it.
+    if state == MessageState::Dead
+        && let Some(held) = client
+            .queue(queue)?
+            .filter(|found| found.ready_dead_letters > 0)
+    {
+        if held.dead == 0 && held.ready == held.ready_dead_letters {
+            response = count(MessageState::Ready)?;
+        } else {
+            notice(&format!(
+                "{queue} also holds {} that died in other queues: see --state ready",
+                message_count(held.ready_dead_letters)
+            ));
+        }
+    }
+    common.print(&response, |found: Causes| {
         if found.causes.is_empty() && !found.at_least {
-            return format!("{queue} has no messages in this state; for a dead-letter queue, pass --state ready\n");
+            return format!("{queue} has no messages in this state\n");
         }
         let header = ["count", "example", "cause"].map(str::to_owned);
-        let rows = found.causes.into_iter().map(|cause| [cause.count.to_string(), cause.example_id, one_line(&cause.cause)]);
+        let rows = found.causes.into_iter().map(|cause| {
+            [
+                cause.count.to_string(),
+                cause.example_id,
+                one_line(&cause.cause),
+            ]
+        });
         let mut text = align_columns(&once(header).chain(rows).collect::<Vec<_>>());
         if found.other > 0 {
             text += &format!("{} with other causes\n", message_count(found.other));

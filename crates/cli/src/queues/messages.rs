@@ -7,7 +7,7 @@ use serde_json::json;
 use trellis_api::{
     Operation as _,
     exit::Exit,
-    messages::{Message, Messages},
+    messages::{Message, MessageState, Messages},
     routes::{ListDeadLetters, ListMessages, ShowQueue},
     search::{DeadLetterQuery, MessageQuery},
 };
@@ -22,6 +22,8 @@ use crate::{
 
 /// The number of characters of a body that a table shows.
 const EXCERPT_CHARS: usize = 60;
+/// The prefix of a cursor among the dead letters that a queue holds for other queues.
+const HELD_CURSOR: &str = "held:";
 
 /// Runs `trellis queues messages` or `trellis tubes jobs`.
 pub fn list(
@@ -53,7 +55,8 @@ pub fn list(
     Ok(())
 }
 
-/// Runs `trellis queues dead-letters`.
+/// Runs `trellis queues dead-letters`. It lists the queue's own dead letters, and then those that it holds for other
+/// queues, which the API lists as ready.
 pub(super) fn dead_letters(
     queue: &str,
     errors: &ErrorArgs,
@@ -70,12 +73,60 @@ pub(super) fn dead_letters(
     } else {
         "matching "
     };
-    let request =
-        ListDeadLetters::request(queue_name(queue)?, ()).with_query(DeadLetterQuery(query));
-    common.print(&client.call(&request)?, |page| {
-        format_page(&page, dead_letter_table)
-            .unwrap_or_else(|| format!("{queue} has no {matching}dead letters\n"))
-    })
+    let name = queue_name(queue)?;
+    let held_cursor = page
+        .cursor
+        .as_deref()
+        .and_then(|cursor| cursor.strip_prefix(HELD_CURSOR));
+    let holds_dead_letters = || {
+        Ok::<_, Failure>(
+            client
+                .queue(queue)?
+                .is_some_and(|found| found.ready_dead_letters > 0),
+        )
+    };
+    let mut found = Messages {
+        messages: Vec::new(),
+        next: Some(HELD_CURSOR.to_owned()),
+        examined: 0,
+    };
+    if held_cursor.is_none() {
+        let request =
+            ListDeadLetters::request(name.clone(), ()).with_query(DeadLetterQuery(query.clone()));
+        let response = client.call(&request)?;
+        let own = response.parse()?;
+        if own.next.is_some() || !holds_dead_letters()? {
+            return common.print(&response, |page| {
+                format_dead_letters(&page, queue, matching)
+            });
+        }
+        found.messages = own.messages;
+        found.examined = own.examined;
+    }
+    if found.messages.is_empty() {
+        let query = MessageQuery {
+            state: Some(MessageState::Ready),
+            cursor: held_cursor
+                .filter(|cursor| !cursor.is_empty())
+                .map(str::to_owned),
+            ..query
+        };
+        found = client
+            .call(&ListMessages::request(name, ()).with_query(query))?
+            .parse()?;
+        found.messages.retain(|message| message.died.is_some());
+        found.next = found.next.map(|next| format!("{HELD_CURSOR}{next}"));
+    }
+    print(&match common.json {
+        true => serde_json::to_string_pretty(&found).unwrap_or_default() + "\n",
+        false => format_dead_letters(&found, queue, matching),
+    });
+    Ok(())
+}
+
+fn format_dead_letters(page: &Messages, queue: &str, matching: &str) -> String {
+    format_page(page, dead_letter_table)
+        .unwrap_or_else(|| format!("{queue} has no {matching}dead letters\n"))
 }
 
 fn page_query(page: &PageArgs) -> MessageQuery {

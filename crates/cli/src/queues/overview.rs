@@ -7,7 +7,6 @@ use trellis_api::{
     queues::{Pause, Queue, QueueQuery, QueueSummary},
     routes::{ListQueues, PauseQueue, ResumeQueue, ShowStats},
     stats::Stats,
-    status::QueueStatus,
 };
 
 use super::settings::{format_settings, retry_summary};
@@ -17,8 +16,8 @@ use crate::{
     exit::{Exit, Failure},
     output::{
         consumer::describe_consumer,
-        format_duration, format_milliseconds, one_line, print,
-        table::{QueueRow, queue_table},
+        format_duration, format_milliseconds, notice, one_line, print,
+        table::{format_status, queue_table},
     },
 };
 
@@ -78,49 +77,19 @@ pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let mut queues = all_queues(&client, prefix)?;
-    queues.retain(|queue| queue.managed);
-    queues.sort_by_key(|queue| {
-        !queue
+    let needs_attention = |queue: &QueueSummary| {
+        queue
             .status
             .as_ref()
             .is_some_and(|status| status.needs_attention)
-    });
-    let rows = queues.iter().map(|queue| QueueRow {
-        name: &queue.name,
-        counts: [
-            queue.ready,
-            queue.in_flight,
-            queue.delayed,
-            queue.buried,
-            queue.waiting,
-        ],
-        oldest_age_s: queue.oldest_age_s,
-        note: list_note(queue),
-    });
-    print(&queue_table("queue", &rows.collect::<Vec<_>>()));
-    Ok(())
-}
-
-/// The status, with its explanation if it needs attention, and the number of dead letters.
-fn list_note(queue: &QueueSummary) -> String {
-    let status = match &queue.status {
-        Some(status) if status.needs_attention => format_status(status),
-        Some(status) => status_name(status),
-        None if queue.pause_left_s > 0 => "paused".to_owned(),
-        None => String::new(),
     };
-    match queue.dead {
-        0 => status,
-        dead => format!("{status} ({dead} dead)"),
+    queues.retain(|queue| queue.managed || needs_attention(queue));
+    queues.sort_by_key(|queue| !needs_attention(queue));
+    print(&queue_table("queue", &queues));
+    if queues.iter().any(|queue| !queue.managed) {
+        notice("the list includes plain tubes that need attention; `trellis tubes list` shows all");
     }
-}
-
-fn status_name(status: &QueueStatus) -> String {
-    status.code.name().replace('_', " ")
-}
-
-fn format_status(status: &QueueStatus) -> String {
-    format!("{}: {}", status_name(status), one_line(&status.detail))
+    Ok(())
 }
 
 /// Runs `trellis queues stats`.
@@ -133,31 +102,40 @@ pub(super) fn stats(queue: &str, common: &CommonArgs) -> Result<(), Failure> {
 
 fn format_stats(stats: Stats) -> String {
     let queue = &stats.queue;
+    let ready = queue.ready.saturating_sub(queue.ready_dead_letters);
     let mut text = match &queue.settings {
         Some(settings) => retry_summary(settings),
         None => "plain tube: convert it to a managed queue with `trellis queues set`".to_owned(),
     };
     text += &format!(
         "\nnow: ready {}, delayed {}, in flight {}, buried {}, bytes {}",
-        queue.ready, queue.delayed, queue.in_flight, queue.buried, queue.bytes
+        ready, queue.delayed, queue.in_flight, queue.buried, queue.bytes
     );
-    if let Some(age) = queue.oldest_age_s {
-        text += &format!(", oldest age {age} s");
+    if let Some(age) = queue.oldest_age_s.filter(|_| ready > 0) {
+        text += &format!(", longest wait {}", format_duration(age));
     }
     text += &format!(", waiting {}", queue.waiting);
     // The status normally describes a pause, but earlier releases send no status.
     if queue.status.is_none() && queue.pause_left_s > 0 {
-        text += &format!(", pause left {} s", queue.pause_left_s);
+        text += &format!(", pause left {}", format_duration(queue.pause_left_s));
     }
     text += "\n";
     if let Some(status) = &queue.status {
         text += &format!("status: {}\n", format_status(status));
     }
-    if queue.dead > 0 {
-        text += &format!(
-            "dead letters: {} (see `trellis queues causes`)\n",
-            queue.dead
+    if let Some(failure) = &queue.last_failure {
+        let line = format!(
+            "last failure: {}, {} ago: {}",
+            failure.message_id,
+            format_duration(failure.age_s),
+            one_line(&failure.error)
         );
+        text += line.trim_end_matches([':', ' ']);
+        text += "\n";
+    }
+    let dead = queue.dead + queue.ready_dead_letters;
+    if dead > 0 {
+        text += &format!("dead letters: {dead} (see `trellis queues causes`)\n");
     }
     text.extend(queue.consumer.as_ref().map(describe_consumer));
     if let Some(rates) = stats.per_minute {

@@ -200,7 +200,18 @@ fn narrow_to_u32(name: &str, flag: Option<Limit<u64>>) -> Result<Option<Limit<u3
 
 /// Lists all settings that have a value.
 pub(super) fn format_settings(settings: &Settings) -> String {
+    let rate = settings.rate.as_ref().map(|rate| {
+        let period = match rate.per_s {
+            1 => "s".to_owned(),
+            60 => "min".to_owned(),
+            3_600 => "h".to_owned(),
+            seconds => format!("{seconds}s"),
+        };
+        let burst = rate.burst.map(|burst| format!(", burst {burst}"));
+        format!("{}/{period}{}", rate.starts, burst.unwrap_or_default())
+    });
     let mut settings = json!(settings);
+    settings["rate"] = json!(rate);
     if let Value::Object(fields) = &mut settings {
         fields.retain(|_, value| !value.is_null());
     }

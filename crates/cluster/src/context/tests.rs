@@ -23,6 +23,7 @@ async fn new_context() -> Arc<ClusterContext> {
         join: Vec::new(),
         disk_threshold: DiskThreshold::default(),
         jobs_max: 1,
+        default_messages_max: 0,
     };
     let identity = Arc::new(MemoryIdentity::new(NodeId(1)));
     let disk = Arc::new(MemoryDisk::new(1 << 30));

@@ -199,9 +199,8 @@ fn disk_check(context: &ClusterContext) -> Check {
 /// other commands.
 fn puts_check(context: &ClusterContext) -> Check {
     let refused = context.consensus.get().and_then(|consensus| {
-        let (server, capacity) = consensus
-            .with_machine(|machine| (machine.server(), CapacityLimits::from_machine(machine)));
-        puts_refused_reason(context, &server, capacity)
+        let server = consensus.with_machine(|machine| machine.server());
+        puts_refused_reason(context, &server)
     });
     Check {
         name: "puts",
@@ -256,21 +255,12 @@ fn apply_lag(context: &ClusterContext) -> u64 {
 }
 
 /// Returns why all nodes reply `OUT_OF_MEMORY` to puts, or `None` if puts are accepted.
-pub(crate) fn puts_refused_reason(
-    context: &ClusterContext,
-    server: &ServerView,
-    capacity: CapacityLimits,
-) -> Option<String> {
+pub(crate) fn puts_refused_reason(context: &ClusterContext, server: &ServerView) -> Option<String> {
     if !server.puts_refused {
-        let consensus = context.consensus.get();
-        if consensus.is_some_and(|raft| raft.with_machine(trellis_queue::Machine::is_memory_full)) {
-            return Some(
-                "memory: jobs and managed queues have reached the capacity of the smallest member"
-                    .to_owned(),
-            );
-        }
-        // The limits are all zero while the node is starting, which does not mean that they are reached.
-        return (capacity != CapacityLimits::default()).then(|| capacity.reached_limit(server))?;
+        return context
+            .consensus
+            .get()?
+            .with_machine(CapacityLimits::refusal_reason);
     }
     let low_disk = context.low_disk_voters.lock();
     let names: Vec<&str> = low_disk.values().map(String::as_str).collect();

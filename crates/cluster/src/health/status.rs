@@ -96,6 +96,10 @@ pub struct Status {
     pub puts_refused_for: Option<String>,
     /// The limit on the number of jobs, which follows the memory of the smallest member.
     pub jobs_max: u64,
+    /// The memory that jobs, messages and queues are charged, including what is reserved for failures.
+    pub memory_used_bytes: u64,
+    /// The value of `memory_used_bytes` at which new jobs and messages are refused.
+    pub memory_allowed_bytes: u64,
     /// The limit on the total size of bodies, which follows the disks of a majority.
     pub job_bytes_max: u64,
     /// Whether this node is excluded for lack of disk space, so that the cluster continues without it.
@@ -173,19 +177,20 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             .map(|member| member.name.clone())
     };
     // Read these under one lock. Tools that compare nodes rely on the values belonging to the applied index.
-    let (server, capacity, time, applied) = consensus
+    let (server, capacity, memory, time, applied) = consensus
         .map(|consensus| {
             consensus.with_machine_and_index(|machine, applied| {
                 (
                     machine.server(),
                     CapacityLimits::from_machine(machine),
+                    (machine.memory_bytes(), machine.memory_bytes_max()),
                     machine.now(),
                     applied,
                 )
             })
         })
         .unwrap_or_default();
-    let puts_refused_for = puts_refused_reason(context, &server, capacity);
+    let puts_refused_for = puts_refused_reason(context, &server);
     let last_log = metrics
         .as_ref()
         .and_then(|metrics| metrics.last_log)
@@ -312,6 +317,8 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
         puts_refused: puts_refused_for.is_some(),
         puts_refused_for,
         jobs_max: capacity.jobs,
+        memory_used_bytes: memory.0,
+        memory_allowed_bytes: memory.1,
         job_bytes_max: capacity.job_bytes,
         left_out: context.excluded.load(Ordering::Relaxed),
         short_of_disk: context.low_disk_voters.lock().values().cloned().collect(),

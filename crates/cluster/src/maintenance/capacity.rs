@@ -77,9 +77,20 @@ impl CapacityLimits {
         }
     }
 
+    /// Returns which limit makes the cluster refuse new jobs or messages, if any.
+    pub(crate) fn refusal_reason(machine: &Machine) -> Option<String> {
+        if machine.is_memory_full() {
+            return Some(
+                "memory: jobs and managed queues have reached the capacity of the smallest member"
+                    .to_owned(),
+            );
+        }
+        Self::from_machine(machine).reached_limit(&machine.server())
+    }
+
     /// Returns a message if the cluster has reached its job limit, or has no space left for a body of the default
     /// maximum size.
-    pub(crate) fn reached_limit(self, server: &ServerView) -> Option<String> {
+    fn reached_limit(self, server: &ServerView) -> Option<String> {
         let jobs = server.ready + server.reserved + server.delayed + server.buried;
         let body_bytes_max = u64::from(limits::BODY_BYTES_DEFAULT);
         if jobs >= self.jobs {

@@ -5,6 +5,7 @@
 pub(crate) mod capacity;
 pub(crate) mod disk;
 mod history_limit;
+mod refusal_log;
 mod snapshot_policy;
 mod stalls;
 pub(crate) mod task;

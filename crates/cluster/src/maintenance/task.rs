@@ -27,6 +27,7 @@ use super::{
     capacity::CapacityLimits,
     disk::{DiskMonitor, DiskSpace, RECLAIM_GRACE, grace_budget, write_budget},
     history_limit::HistoryLimiter,
+    refusal_log::RefusalLog,
     snapshot_policy::{SnapshotPolicy, StorageView},
     stalls::watch_stalls,
 };
@@ -67,6 +68,7 @@ async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
         consensus,
     };
     let mut history_limiter = HistoryLimiter::default();
+    let mut refusal_log = RefusalLog::default();
     let mut ticks = time::ticker(CHECK_INTERVAL);
     loop {
         ticks.tick().await;
@@ -77,6 +79,7 @@ async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
         maintenance.step_down_if_unfit().await;
         maintenance.check_disks().await;
         maintenance.update_capacity_limits().await;
+        refusal_log.update(&maintenance.consensus);
         if maintenance.leader_since.is_some() {
             history_limiter
                 .update(&maintenance.context, &maintenance.consensus)
@@ -313,8 +316,20 @@ impl Maintenance {
         if wanted.job_bytes != current.job_bytes {
             commands.push(LeaderCommand::Set(Setting::JobBytesMax(wanted.job_bytes)));
         }
+        let default_max_messages = context.default_messages_max;
+        if consensus.with_machine(|machine| {
+            machine.feature_level() >= trellis_queue::LEVEL_4
+                && machine.default_messages_max() != default_max_messages
+        }) {
+            commands.push(LeaderCommand::Set(Setting::DefaultMessagesMax(
+                default_max_messages,
+            )));
+        }
         if !commands.is_empty() {
-            info!(?wanted, "updating the cluster's capacity limits");
+            info!(
+                ?wanted,
+                default_max_messages, "updating the cluster's capacity limits"
+            );
             if let Err(error) = admin::propose(context, commands).await {
                 warn!(
                     error,

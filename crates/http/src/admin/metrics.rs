@@ -44,6 +44,8 @@ pub struct Metrics {
     pub deliveries_excused: u64,
     /// The number of queues and plain tubes in each status.
     pub statuses: Vec<(String, u64)>,
+    /// The name and status of queues and plain tubes that need attention. Their number is limited.
+    pub needing_attention: Vec<(String, String)>,
 }
 
 /// The counters of one queue since it was created.
@@ -79,7 +81,7 @@ pub struct TubeMetrics {
     pub waiting: u64,
     /// Whether it is paused.
     pub paused: bool,
-    /// The age of its next ready job in seconds; `None` if it has none.
+    /// The longest wait of its ready jobs in seconds; `None` if it has none.
     pub ready_age: Option<u64>,
 }
 
@@ -310,6 +312,14 @@ impl Metrics {
                 .encode_family(&[("status", status.as_str())])?
                 .encode_gauge(&to_gauge(*count))?;
         }
+        let help = "Status of a queue or plain tube that needs attention; reported for up to 100 in each status";
+        let mut queues =
+            encoder.encode_descriptor("queue_status", help, None, MetricType::Gauge)?;
+        for (queue, status) in &self.needing_attention {
+            queues
+                .encode_family(&[("queue", queue.as_str()), ("status", status.as_str())])?
+                .encode_gauge(&1_i64)?;
+        }
         Ok(())
     }
 
@@ -355,7 +365,7 @@ impl Metrics {
             ),
             (
                 "tube_ready_age_seconds",
-                "Age of the next ready job in a tube; reported for a limited number of tubes",
+                "Longest wait of a ready job in a tube; reported for a limited number of tubes",
                 |tube| tube.ready_age,
             ),
         ];

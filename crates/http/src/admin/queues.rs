@@ -11,7 +11,7 @@ use serde_json::json;
 use trellis_api::RawRequest;
 use trellis_node::Node;
 use trellis_service::{Caller, GROUP_TIMEOUT, query_other_groups};
-use trellis_service::{QueueFilter, QueueOrder, QueuePage, list_page};
+use trellis_service::{QueueFilter, QueueOrder, QueuePage, add_statuses, list_page};
 use trellis_types::GroupId;
 
 use super::state::AdminState;
@@ -106,7 +106,9 @@ async fn list(
                 unused: &unused,
                 retain: None,
             };
-            list_page(&node, filter, order, limit)
+            let mut page = list_page(&node, filter, order, limit);
+            add_statuses(&node, None, &mut page.queues);
+            page
         });
         reading.await
     };
@@ -121,8 +123,14 @@ async fn list(
             None => silent_groups.push(group),
         }
     }
-    // This route needs no token, and a queue's status can quote message keys and error texts.
-    page.queues.iter_mut().for_each(|queue| queue.status = None);
+    // This route needs no token, so it must not quote message keys and error texts.
+    for queue in &mut page.queues {
+        queue.last_failure = None;
+        queue
+            .status
+            .iter_mut()
+            .for_each(|status| status.detail.clear());
+    }
     Some(Page {
         page,
         silent_groups,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use jiff::fmt::rfc2822::DateTimeParser;
 use reqwest::{Response, StatusCode, header};
-use trellis_api::trace::TRACEPARENT;
+use trellis_api::{status::error_line, trace::TRACEPARENT};
 use trellis_types::{JobId, TubeName, limits};
 
 use super::{
@@ -227,7 +227,7 @@ fn classify_response(
     if status == StatusCode::GONE {
         return DeliveryOutcome::Gone;
     }
-    let error = match to_error_line(text).as_str() {
+    let error = match error_line(text).as_str() {
         "" => format!("HTTP {}", status.as_u16()),
         text => to_error_line(&format!("HTTP {}: {text}", status.as_u16())),
     };
@@ -351,19 +351,7 @@ async fn read_body_prefix(mut response: Response) -> Vec<u8> {
 
 /// Reduces text to one line that fits in the attributes of a message.
 fn to_error_line(text: &str) -> String {
-    let mut line = String::new();
-    for word in text.split(|character: char| character.is_whitespace() || character.is_control()) {
-        if word.is_empty() {
-            continue;
-        }
-        if !line.is_empty() {
-            line.push(' ');
-        }
-        line.push_str(word);
-        if line.len() > limits::ERROR_BYTES_MAX {
-            break;
-        }
-    }
+    let mut line = error_line(text);
     let end = line.floor_char_boundary(limits::ERROR_BYTES_MAX);
     line.truncate(end);
     line

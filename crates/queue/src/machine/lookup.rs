@@ -58,7 +58,7 @@ impl Machine {
 
     pub(super) fn state_of(&self, job: &Job) -> JobState {
         match job.state {
-            PackedState::Ready => JobState::Ready,
+            PackedState::Ready(_) => JobState::Ready,
             PackedState::Delayed(until) => JobState::Delayed { until },
             PackedState::Buried(sequence) => JobState::Buried { sequence },
             PackedState::Reserved => match self.reservations.get(&job.id) {

@@ -108,7 +108,7 @@ impl Machine {
             })),
             Key::Counters(tube) => Row::Counters(Box::new(CountersRow {
                 tube,
-                counters: self.managed(tube)?.counters,
+                counters: self.managed(tube)?.counters.clone(),
             })),
             Key::TimeSeries(tube, resolution) => Row::TimeSeries(Box::new(TimeSeriesRow {
                 tube,

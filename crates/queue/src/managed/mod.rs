@@ -23,8 +23,8 @@ pub use reply::{ManagedReply, PulledMessage, QueueError, SendOutcome, SettleOutc
 pub use row::{
     Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo, DeadLetterReason,
     DedupItem, DedupMode, DedupRecord, DedupRow, Document, DocumentId, DocumentKind, DocumentRow,
-    MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow, Resolution, TimeBucket,
-    TimeSeries, TimeSeriesRow, TokenBucket, Totals,
+    FailureRecord, MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow, Resolution,
+    TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
 };
 pub use view::{
     DeadLetterCounts, DeliveryBlocker, KeyView, ManagedView, MessageView, QueueActivity, QueueView,

@@ -49,7 +49,7 @@ pub struct CountersRow {
 }
 
 /// The part of a queue's state that changes as messages pass through it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// The totals since the queue was created.
     pub totals: Totals,
@@ -67,6 +67,26 @@ pub struct Counters {
     /// Like [`MetaRow::fault_sequence`](crate::MetaRow::fault_sequence), for faults that affect only this queue. 0
     /// below feature level 4.
     pub fault_sequence: u64,
+    /// `None` if no delivery has failed, and below feature level 4.
+    pub last_failure: Option<Arc<FailureRecord>>,
+    /// The jobs with a lower ID were in the tube when it became a queue. Each reserves memory for a failure only once
+    /// it has attributes. 0 if the tube had no jobs, or was converted below feature level 4.
+    pub converted_before: u64,
+}
+
+/// A queue's latest delivery that failed or was rejected. It outlasts the message, so that a status can quote it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailureRecord {
+    pub job: JobId,
+    pub at: Timestamp,
+    /// May be empty.
+    pub error: String,
+    /// Whether the worker or receiver rejected the message, which shows that it works.
+    pub is_rejection: bool,
+    /// [`Totals::done`] at that time.
+    pub done: u64,
+    /// The number of failures since the last acknowledgement before this one. A change of the consumer resets it to 0.
+    pub streak: u64,
 }
 
 /// The state of a queue's rate limiter. Each delivery takes one token.

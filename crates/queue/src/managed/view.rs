@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 
-use super::{DeadLetterInfo, Phase, Policy, QueueError, Rate, Totals};
+use super::{DeadLetterInfo, FailureRecord, Phase, Policy, QueueError, Rate, Totals};
 use crate::WorkerInfo;
 
 /// The settings and counts of a queue or plain tube at one point in time.
@@ -21,8 +21,7 @@ pub struct QueueView {
     pub buried: u64,
     /// The total size of all bodies.
     pub bytes: u64,
-    /// When the oldest ready message was sent. This is an estimate, from the first messages of a bounded number of
-    /// priorities and keys.
+    /// See [`Machine::oldest_ready`](crate::Machine::oldest_ready).
     pub oldest: Option<Timestamp>,
     /// The number of blocked reserves and pulls.
     pub waiting: u64,
@@ -36,10 +35,18 @@ pub struct QueueActivity {
     pub queue: QueueView,
     /// The limit that blocks all of the queue's ready messages, if any.
     pub blocker: Option<DeliveryBlocker>,
-    /// The error with which a managed queue would refuse even a one-byte message, if any.
+    /// The error with which even a one-byte message would be refused, if any. For a plain tube, only its own limit
+    /// counts.
     pub send_error: Option<QueueError>,
-    /// When a delivery last started, or 0 if this process has applied none. This is not replicated.
+    /// When a delivery last started, or 0 if that is unknown.
     pub last_reserved: Timestamp,
+    /// When a delivery last started, ended or was extended, or 0 if that is unknown.
+    pub last_progress: Timestamp,
+    /// The timeout of the next ready message, which is how long its worker is expected to take at most.
+    pub timeout: Seconds,
+    /// The events of the last five to six minutes. If they include no acknowledgement, the period extends back to the
+    /// minute of the last one, up to an hour. A quiet queue thus keeps its failures until it has shown that it works.
+    pub recent: Totals,
     /// See [`DeadLetterCounts::ready`].
     pub ready_dead_letters: u64,
 }
@@ -81,6 +88,7 @@ pub struct ManagedView {
     pub annotations: Bytes,
     /// The totals since the queue was created.
     pub totals: Totals,
+    pub last_failure: Option<Arc<FailureRecord>>,
     /// The metered operations in the current day of cluster time.
     pub operations_today: u64,
     /// The number of queues that use this one as their dead-letter queue.

@@ -38,6 +38,7 @@ pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
                 Setting::WatchNamesMax(max) => Value::WatchNamesMax(max),
                 Setting::HistoryBytesMax(max) => Value::HistoryBytesMax(max),
                 Setting::HistoryClusterId(cluster) => Value::HistoryClusterId(cluster),
+                Setting::DefaultMessagesMax(max) => Value::DefaultMessagesMax(max),
                 Setting::FeatureLevel(level) => Value::FeatureLevel(level),
             };
             Command::Set(pb::Setting { value: Some(value) })
@@ -100,6 +101,7 @@ pub fn decode_leader_command(raw: &Bytes) -> Result<LeaderCommand, FrameError> {
             Value::WatchNamesMax(max) => Setting::WatchNamesMax(max),
             Value::HistoryBytesMax(max) => Setting::HistoryBytesMax(max),
             Value::HistoryClusterId(cluster) => Setting::HistoryClusterId(cluster),
+            Value::DefaultMessagesMax(max) => Setting::DefaultMessagesMax(max),
             Value::FeatureLevel(level) => Setting::FeatureLevel(level),
         }),
         Command::RetireNode(node) => LeaderCommand::RetireNode(NodeId(node)),
@@ -160,6 +162,7 @@ mod tests {
             LeaderCommand::Set(Setting::JobsMax(0)),
             LeaderCommand::Set(Setting::JobBytesMax(u64::MAX)),
             LeaderCommand::Set(Setting::TubesMax(3)),
+            LeaderCommand::Set(Setting::DefaultMessagesMax(4)),
             LeaderCommand::Set(Setting::WatchNamesMax(5)),
             LeaderCommand::Set(Setting::FeatureLevel(1)),
             LeaderCommand::RecordFault,

@@ -85,6 +85,7 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, RowError> {
             first_level_3_job: row.first_level_3_job,
             history_bytes_max: row.history_bytes_max,
             history_cluster_id: row.history_cluster_id,
+            default_messages_max: row.default_messages_max,
             retention_pauses: (row.retention_pauses.iter())
                 .map(|pause| RetentionPause {
                     from: Timestamp(pause.from),
@@ -175,6 +176,7 @@ fn encode_meta(row: &MetaRow) -> pb::MetaRow {
         health_confirmed: row.health_confirmed.0,
         history_bytes_max: row.history_bytes_max,
         history_cluster_id: row.history_cluster_id,
+        default_messages_max: row.default_messages_max,
         first_level_3_job: row.first_level_3_job,
         retention_pauses: (row.retention_pauses.iter())
             .map(|pause| pb::RetentionPause {
@@ -230,6 +232,7 @@ fn encode_job(row: &JobRow) -> pb::JobRow {
         ttr: row.ttr.0,
         created: row.created.0,
         state: Some(state),
+        ready_since: row.ready_since.0,
         reserves: row.reserves,
         timeouts: row.timeouts,
         releases: row.releases,
@@ -269,6 +272,7 @@ fn decode_job(row: pb::JobRow) -> Result<JobRow, RowError> {
         ttr: Seconds(row.ttr),
         created: Timestamp(row.created),
         state,
+        ready_since: Timestamp(row.ready_since),
         reserves: row.reserves,
         timeouts: row.timeouts,
         releases: row.releases,
@@ -343,6 +347,7 @@ mod tests {
             ttr: Seconds(6),
             created: Timestamp(7),
             state,
+            ready_since: Timestamp(16),
             reserves: 8,
             undelivered: 15,
             timeouts: 9,
@@ -382,6 +387,7 @@ mod tests {
                 first_level_3_job: 0,
                 history_bytes_max: Some(0),
                 history_cluster_id: 18,
+                default_messages_max: 21,
                 retention_pauses: vec![RetentionPause {
                     from: Timestamp(19),
                     until: Timestamp(20),

@@ -10,7 +10,9 @@ use trellis_api::{
 };
 
 use super::status::add_statuses;
-use crate::{auth::permissions::Permission, context::Context, routing::fan_out::GROUP_TIMEOUT};
+use crate::{
+    auth::permissions::Permission, context::Context, routing::fan_out::GROUP_TIMEOUT, stats::series,
+};
 
 const LIMIT_MAX: u32 = 100;
 
@@ -25,6 +27,7 @@ pub(crate) async fn list(
         Some(Sort::Backlog) => QueueOrder::Backlog,
         Some(Sort::Oldest) => QueueOrder::Oldest,
         Some(Sort::Failures) => QueueOrder::Failures,
+        Some(Sort::LastFailure) => QueueOrder::LastFailure,
     };
     let limit = limit as usize;
     let node = cx.local.node()?;
@@ -35,8 +38,11 @@ pub(crate) async fn list(
         let reading = tokio::task::spawn_blocking(move || {
             let may_read = |queue: &str| caller.may(Permission::Queue(Access::Read, queue));
             let retain_needing_attention = |queues: &mut Vec<QueueSummary>| {
-                queues.retain(|queue| queue.managed || queue.ready > 0);
-                add_statuses(&node, &push, queues);
+                queues.retain(|queue| {
+                    queue.managed
+                        || queue.ready + queue.delayed + queue.in_flight + queue.buried > 0
+                });
+                add_statuses(&node, Some(&push), queues);
                 queues.retain(|queue| {
                     queue
                         .status
@@ -55,18 +61,29 @@ pub(crate) async fn list(
             };
             let mut page = list_page(&node, filter, order, limit);
             if !query.needs_attention {
-                add_statuses(&node, &push, &mut page.queues);
+                add_statuses(&node, Some(&push), &mut page.queues);
             }
-            page
+            let series = query
+                .range
+                .map(|range| series::of_all_queues(&node, range, may_read));
+            (page, series)
         });
         reading.await.map_err(|_| Problem::unexpected())
     };
     let (local_page, (found, silent_groups)) =
-        tokio::join!(local_page, cx.query_other_groups(GROUP_TIMEOUT));
-    let mut all = local_page?;
-    found
-        .into_iter()
-        .for_each(|page| all.merge(page, order, limit));
+        tokio::join!(local_page, cx.query_other_groups::<Queues>(GROUP_TIMEOUT));
+    let (mut all, mut series) = local_page?;
+    for other in found {
+        if let (Some(series), Some(other)) = (&mut series, &other.series) {
+            series::add(series, other);
+        }
+        let page = QueuePage {
+            totals: other.totals,
+            queues: other.queues,
+            next: other.next,
+        };
+        all.merge(page, order, limit);
+    }
     let QueuePage {
         totals,
         queues,
@@ -74,6 +91,7 @@ pub(crate) async fn list(
     } = all;
     Ok(Queues {
         totals,
+        series,
         queues,
         next,
         silent_groups,

@@ -8,6 +8,8 @@ use trellis_node::{ClusterHandle, Node, UnusedTubes};
 use trellis_queue::{Machine, TubeView};
 use trellis_types::{Timestamp, TubeName};
 
+use super::status::last_failure;
+
 /// The number of tubes read in one scan. A scan locks the state machine, which blocks `apply`.
 const TUBES_PER_SCAN: usize = 5_000;
 
@@ -23,15 +25,29 @@ pub enum QueueOrder {
     Oldest,
     /// Most failures within the last hour first.
     Failures,
+    /// The most recent failure first.
+    LastFailure,
 }
 
 impl QueueOrder {
+    fn needs_failures(self) -> bool {
+        matches!(self, Self::Failures | Self::LastFailure)
+    }
+
     fn sort(self, queues: &mut [QueueSummary]) {
         match self {
             Self::Name => queues.sort_by(|a, b| a.name.cmp(&b.name)),
             Self::Backlog => queues.sort_by_key(|queue| Reverse(queue.ready)),
             Self::Oldest => queues.sort_by_key(|queue| Reverse(queue.oldest_age_s)),
             Self::Failures => queues.sort_by_key(|queue| Reverse(queue.failures_last_hour)),
+            Self::LastFailure => queues.sort_by_cached_key(|queue| {
+                Reverse(
+                    queue
+                        .last_failure
+                        .as_ref()
+                        .map(|failure| failure.at.clone()),
+                )
+            }),
         }
     }
 }
@@ -140,10 +156,11 @@ pub fn list_page(
         has_more |= queues.len() > limit;
         queues.truncate(limit);
     }
-    if order != QueueOrder::Failures {
+    if !order.needs_failures() {
         let add_failures = |machine: &Machine| {
             let page = queues.drain(..);
-            page.map(|queue| with_failures(machine, queue)).collect()
+            page.map(|queue| with_failures(machine, queue, now))
+                .collect()
         };
         queues = cluster.with_machine(add_failures).unwrap_or_default();
     }
@@ -202,9 +219,9 @@ fn scan(
                 add_totals(&mut scanned.totals, &totals_of(machine, &view));
             }
             let queue = filter.matches(tube).then(|| summarize(machine, tube, now));
-            let queue = queue.flatten().map(|queue| match order {
-                QueueOrder::Failures => with_failures(machine, queue),
-                _ => queue,
+            let queue = queue.flatten().map(|queue| match order.needs_failures() {
+                true => with_failures(machine, queue, now),
+                false => queue,
             });
             summaries.extend(queue);
         }
@@ -238,9 +255,13 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
         in_flight: view.reserved,
         buried: view.buried,
         waiting: view.waiting,
-        oldest_age_s: machine.oldest_ready(tube).map(|put| now.seconds_since(put)),
+        oldest_age_s: machine
+            .oldest_ready(tube)
+            .map(|since| now.seconds_since(since)),
         pause_left_s: view.pause_left_seconds,
         failures_last_hour: None,
+        dropped_last_hour: None,
+        last_failure: None,
         dead: view.buried + dead_letters.elsewhere,
         ready_dead_letters: dead_letters.ready,
         status: None,
@@ -249,10 +270,16 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
 
 /// Fills in the failures of the last hour. That sums up to 60 time buckets, so it is done only for tubes that are
 /// returned, or when sorting by failures.
-fn with_failures(machine: &Machine, mut queue: QueueSummary) -> QueueSummary {
-    let name = TubeName::parse(queue.name.as_bytes()).ok();
-    queue.failures_last_hour =
-        name.and_then(|name| machine.failures_last_hour(&name, machine.now()));
+fn with_failures(machine: &Machine, mut queue: QueueSummary, now: Timestamp) -> QueueSummary {
+    let now = now.max(machine.now());
+    if let Ok(name) = TubeName::parse(queue.name.as_bytes()) {
+        let totals = machine.totals_last_hour(&name, now);
+        queue.failures_last_hour = totals.map(|totals| totals.failed);
+        queue.dropped_last_hour = totals.map(|totals| totals.dropped);
+        queue.last_failure = machine
+            .last_failure(&name)
+            .map(|failure| last_failure(failure, now));
+    }
     queue
 }
 

@@ -3,9 +3,12 @@
 //! This is a route rather than a parameter of `PATCH`, because earlier releases would ignore the parameter and apply
 //! the change.
 
-use trellis_api::{Problem, Request, queues::Preview, routes};
+use trellis_api::{Code, Problem, Request, queues::Preview, routes};
 use trellis_push::{Annotations, Secret};
-use trellis_queue::managed::{Policy, SetQueue};
+use trellis_queue::{
+    LEVEL_4,
+    managed::{Policy, QueueError, SetQueue},
+};
 use trellis_types::{Seconds, limits};
 
 use super::{
@@ -29,6 +32,9 @@ pub(crate) async fn preview(
         ..
     } = request;
     let (view, _) = cx.local.queue(&name).await?;
+    let converts_jobs = view.as_ref().is_some_and(|view| {
+        view.managed.is_none() && view.ready + view.delayed + view.in_flight + view.buried > 0
+    });
     let managed = view.and_then(|view| view.managed);
     let before = managed.as_ref().map(|managed| managed.policy.clone());
     let before = before.unwrap_or_default();
@@ -53,8 +59,17 @@ pub(crate) async fn preview(
         salt: 0,
         annotations,
     };
-    cx.local
-        .read_local(|replica| replica.machine.check_set_queue(&set))??;
+    let (checked, level) = cx.local.read_local(|replica| {
+        (
+            replica.machine.check_set_queue(&set),
+            replica.machine.feature_level(),
+        )
+    })?;
+    if checked == Err(QueueError::MemoryFull) && converts_jobs && level < LEVEL_4 {
+        let detail = "there is not enough memory to convert this tube's jobs; after `trellis upgrade finish`, a tube of any size can be converted";
+        return Err(Problem::new(Code::MemoryFull, detail));
+    }
+    checked?;
     let mut same_headers = false;
     if let Some(consumer) = &change.consumer {
         let valid = consumer::validate(cx.local, &name, consumer).await?;

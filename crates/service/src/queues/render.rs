@@ -10,7 +10,10 @@ use trellis_push::{Annotations, DeliveryKind, url_without_credentials};
 use trellis_queue::managed::QueueView;
 use trellis_types::Timestamp;
 
-use super::{change::sqs_settings, status::statuses};
+use super::{
+    change::sqs_settings,
+    status::{last_failure, receiver_error, statuses},
+};
 use crate::{
     auth::{access::Caller, permissions::Permission},
     local::LocalQueues,
@@ -29,9 +32,12 @@ pub(crate) fn queue(
     {
         consumer.url = url_without_credentials(&consumer.url);
     }
-    // The circuit breaker is local to this node.
     if let (Some(consumer), Ok(push)) = (&mut consumer, local.push()) {
-        consumer.last_error = push.last_error(&view.name);
+        let local_error = || push.current_error(&view.name, managed?.totals.done);
+        consumer.last_error = receiver_error(view, now)
+            .filter(|_| consumer.kind == ConsumerKind::Url)
+            .or_else(local_error);
+        // The circuit breaker is local to this node.
         consumer.rests_s = push
             .breaker_pause_remaining(&view.name)
             .map(|left| left.as_secs().max(1));
@@ -40,8 +46,7 @@ pub(crate) fn queue(
     let status = local
         .node()
         .ok()
-        .zip(local.push().ok())
-        .and_then(|(node, push)| statuses(node, push, names).pop()?);
+        .and_then(|node| statuses(node, local.push().ok(), names).pop()?);
     let dead_letters = local.read_local(|replica| replica.machine.dead_letter_counts(&view.name));
     let dead_letters = dead_letters.unwrap_or_default();
     Queue {
@@ -58,10 +63,13 @@ pub(crate) fn queue(
         buried: view.buried,
         waiting: view.waiting,
         bytes: view.bytes,
-        oldest_age_s: view.oldest.map(|sent| now.seconds_since(sent)),
+        oldest_age_s: view.oldest.map(|since| now.seconds_since(since)),
         pause_left_s: view.paused.unwrap_or(0),
         dead: view.buried + dead_letters.elsewhere,
         ready_dead_letters: dead_letters.ready,
+        last_failure: managed
+            .and_then(|managed| managed.last_failure.as_ref())
+            .map(|failure| last_failure(failure, now)),
         status,
     }
 }

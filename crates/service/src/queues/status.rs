@@ -1,63 +1,85 @@
-//! Explains whether a queue is delivering messages, and why not. The status is not stored, but derived on each request.
+//! Explains whether a queue is delivering messages, and why not. The status is derived from the replicated state on
+//! each request.
 
 use trellis_api::{
     Problem,
     fields::message_id,
     queues::QueueSummary,
-    status::{QueueCondition, QueueStatus},
+    status::{LastFailure, QueueCondition, QueueStatus, error_line},
 };
 use trellis_node::Node;
 use trellis_push::{Annotations, DeliveryKind, OutgoingMode, Push};
-use trellis_queue::managed::{DeliveryBlocker, MessageView, Phase, QueueActivity, QueueError};
+use trellis_queue::{
+    LEVEL_4,
+    managed::{
+        DeliveryBlocker, FailureRecord, ManagedView, MessageView, Phase, QueueActivity, QueueError,
+        QueueView,
+    },
+};
 use trellis_types::{Timestamp, TubeName};
+
+use crate::calendar::Calendar;
 
 /// The number of queues per read, which limits how long a read blocks `apply`.
 const QUEUES_PER_READ: usize = 200;
 /// Workers count as missing only after this many seconds without a delivery, because a worker may poll or be between
 /// two messages.
 const WORKER_GAP_S: u64 = 10;
+/// The least time without progress after which a queue is stalled, however short its timeout is.
+const STALL_S: u64 = 30;
+/// A queue is failing after this many consecutive failures, however well it worked before.
+const FAILING_STREAK: u64 = 5;
+/// A queue is also failing if it has at least this many recent failures, and no more acknowledgements than failures.
+const FAILING_COUNT_MIN: u64 = 3;
+/// This many acknowledgements after the latest failure show that a queue has recovered.
+const RECOVERY_STREAK: u64 = 5;
+/// After this many seconds, a failure no longer affects the status of a queue that has nothing to deliver.
+const FAILURE_AGE_MAX_S: u64 = 3_600;
 /// A pause of at least this length, a year, is reported as lasting until the queue is resumed.
 const TIMED_PAUSE_MAX_S: u64 = 365 * 86_400;
 
-/// The state of a queue's webhook on this node, apart from the queue's own settings.
+/// The state of a queue's webhook, apart from the queue's own settings.
 struct WebhookState {
     outgoing: OutgoingMode,
     error: Option<String>,
 }
 
-/// Returns the status of each queue, as this node has applied it, or `None` for one that no longer exists.
-pub(crate) fn statuses(node: &Node, push: &Push, names: &[TubeName]) -> Vec<Option<QueueStatus>> {
-    let (clock, outgoing) = (
-        node.data_plane().cluster_time().unwrap_or_default(),
-        push.outgoing(),
-    );
+/// Returns the status of each queue, as this node has applied it, or `None` for one that no longer exists. `push`
+/// supplies webhook errors below feature level 4, which does not replicate them.
+pub(crate) fn statuses(
+    node: &Node,
+    push: Option<&Push>,
+    names: &[TubeName],
+) -> Vec<Option<QueueStatus>> {
+    let clock = node.data_plane().cluster_time().unwrap_or_default();
+    let outgoing = OutgoingMode::of(node);
     let mut statuses = Vec::with_capacity(names.len());
     for names in names.chunks(QUEUES_PER_READ) {
         let read = node.data_plane().with_machine(|machine| {
             let now = clock.max(machine.now());
-            (
-                names
-                    .iter()
-                    .map(|name| machine.activity(name, now))
-                    .collect::<Vec<_>>(),
-                now,
-            )
+            let activities = names.iter().map(|name| machine.activity(name, now));
+            (activities.collect::<Vec<_>>(), now, machine.feature_level())
         });
         // The annotations are parsed after the read, because the read blocks `apply`.
-        let (activities, now) = read.unwrap_or_default();
+        let (activities, now, level) = read.unwrap_or_default();
         statuses.extend(activities.into_iter().map(|activity| {
             let activity = activity?;
-            let managed = activity.queue.managed.as_ref();
-            let error =
-                managed.and_then(|view| push.current_error(&activity.queue.name, view.totals.done));
+            let queue = &activity.queue;
+            let error = match level >= LEVEL_4 {
+                true => receiver_error(queue, now),
+                false => push
+                    .zip(queue.managed.as_ref())
+                    .and_then(|(push, view)| push.current_error(&queue.name, view.totals.done)),
+            };
             Some(status(&activity, &WebhookState { outgoing, error }, now))
         }));
     }
     statuses
 }
 
-/// Sets the status of the listed queues, which must belong to this group.
-pub(crate) fn add_statuses(node: &Node, push: &Push, queues: &mut [QueueSummary]) {
+/// Sets the status of the listed queues, which must belong to this group. Without `push`, a failing webhook is
+/// reported only from feature level 4.
+pub fn add_statuses(node: &Node, push: Option<&Push>, queues: &mut [QueueSummary]) {
     let named = queues
         .iter_mut()
         .filter_map(|queue| Some((TubeName::parse(queue.name.as_bytes()).ok()?, queue)));
@@ -65,6 +87,32 @@ pub(crate) fn add_statuses(node: &Node, push: &Push, queues: &mut [QueueSummary]
     for (queue, status) in queues.into_iter().zip(statuses(node, push, &names)) {
         queue.status = status;
     }
+}
+
+pub(super) fn last_failure(failure: &FailureRecord, now: Timestamp) -> LastFailure {
+    LastFailure {
+        message_id: message_id(failure.job),
+        at: Calendar::at(now).format(failure.at),
+        age_s: now.seconds_since(failure.at),
+        error: error_line(&failure.error),
+    }
+}
+
+/// Returns the error of a webhook queue's latest delivery on any node, if that failed.
+pub(crate) fn receiver_error(queue: &QueueView, now: Timestamp) -> Option<String> {
+    let failure = unresolved_failure(queue, now).filter(|failure| !failure.is_rejection)?;
+    Some(error_line(&failure.error))
+}
+
+/// Returns the latest failure, unless a message was acknowledged or the consumer changed since, or it is outdated.
+fn unresolved_failure(queue: &QueueView, now: Timestamp) -> Option<&FailureRecord> {
+    let managed = queue.managed.as_ref()?;
+    let has_work = queue.ready + queue.delayed + queue.in_flight > 0;
+    managed.last_failure.as_deref().filter(|failure| {
+        failure.streak > 0
+            && failure.done == managed.totals.done
+            && (has_work || now.seconds_since(failure.at) < FAILURE_AGE_MAX_S)
+    })
 }
 
 fn new_status(
@@ -79,8 +127,8 @@ fn new_status(
     }
 }
 
-/// Chooses the status of a queue. A reason that stops deliveries takes precedence over a refusal of new messages,
-/// because a full queue is usually its result.
+/// Chooses the status of a queue. A reason that stops deliveries takes precedence over the expiry or refusal of
+/// messages, which are usually its result. The detail mentions every loss and refusal, whatever the code is.
 fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp) -> QueueStatus {
     let queue = &activity.queue;
     if queue
@@ -94,35 +142,182 @@ fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp
             "The queue is being deleted.",
         );
     }
-    let stopped = pause_status(activity)
-        .or_else(|| webhook_status(activity, webhook_state))
-        .or_else(|| limit_status(activity.blocker.as_ref()?, now).into())
-        .or_else(|| no_workers_status(activity, now));
-    match (stopped, activity.send_error.map(send_error_status)) {
-        (Some(stopped), Some(refused)) => new_status(
-            stopped.code,
-            stopped.needs_attention || refused.needs_attention,
-            format!("{} {}", stopped.detail, refused.detail),
-        ),
-        (Some(status), None) | (None, Some(status)) => status,
-        (None, None) if queue.ready + queue.in_flight > 0 => new_status(
-            QueueCondition::Active,
-            false,
-            "Messages are being delivered.",
-        ),
-        (None, None) if queue.delayed > 0 => new_status(
+    let stopped = pause_status(activity).or_else(|| webhook_status(activity, webhook_state));
+    let dropping = dropping_status(activity, stopped.is_none());
+    let delivery = match (&stopped, &dropping) {
+        (Some(_), _) => None,
+        (None, Some(_)) => obstacle_status(activity, now).filter(|status| status.needs_attention),
+        (None, None) => match obstacle_status(activity, now) {
+            Some(obstacle) if obstacle.needs_attention => Some(obstacle),
+            obstacle => failing_status(activity, now).or(obstacle),
+        },
+    };
+    let refused = activity.send_error.map(send_error_status);
+    let all = [
+        stopped,
+        dropping,
+        delivery,
+        expiry_status(activity),
+        refused,
+    ];
+    let combined = all.into_iter().flatten().reduce(|first, next| {
+        new_status(
+            first.code,
+            first.needs_attention || next.needs_attention,
+            format!("{} {}", first.detail, next.detail),
+        )
+    });
+    combined.unwrap_or_else(|| normal_status(activity, now))
+}
+
+fn normal_status(activity: &QueueActivity, now: Timestamp) -> QueueStatus {
+    let queue = &activity.queue;
+    let (code, detail) = match queue.ready + queue.in_flight {
+        0 if queue.delayed > 0 => (
             QueueCondition::Idle,
-            false,
             "No message is ready, but some are delayed or await a retry.",
         ),
-        (None, None) => new_status(QueueCondition::Idle, false, "No message is ready."),
+        0 => (QueueCondition::Idle, "No message is ready."),
+        _ if queue.in_flight > 0 && now.seconds_since(activity.last_reserved) >= STALL_S => (
+            QueueCondition::Active,
+            "Workers hold messages, and have taken no new one recently.",
+        ),
+        _ => (QueueCondition::Active, "Messages are being delivered."),
+    };
+    new_status(code, false, detail)
+}
+
+/// Returns why ready messages are not being delivered, if that is so.
+fn obstacle_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
+    let limit = activity
+        .blocker
+        .as_ref()
+        .map(|blocker| limit_status(blocker, now));
+    let waits_for_workers = limit
+        .as_ref()
+        .is_none_or(|limit| limit.code != QueueCondition::RateLimited && !limit.needs_attention);
+    match stalled_status(activity, now).filter(|_| waits_for_workers) {
+        Some(mut stalled) => {
+            stalled
+                .detail
+                .extend(limit.map(|limit| format!(" {}", limit.detail)));
+            Some(stalled)
+        }
+        None => limit.or_else(|| no_workers_status(activity, now)),
+    }
+}
+
+/// Detects workers that hold messages but do nothing. A worker that stays within the timeout, or extends its lease, is
+/// only slow.
+fn stalled_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
+    let queue = &activity.queue;
+    let limit_s = STALL_S.max(activity.timeout.0.into());
+    let idle_s = now.seconds_since(activity.last_progress.max(queue.oldest?));
+    (queue.in_flight > 0 && queue.ready > activity.ready_dead_letters && idle_s >= limit_s).then(|| {
+        let detail = format!(
+            "Messages are ready, but the workers hold {} and have made no progress for over {}.",
+            message_count(queue.in_flight),
+            format_duration(limit_s)
+        );
+        new_status(QueueCondition::Stalled, true, detail)
+    })
+}
+
+fn dropping_status(activity: &QueueActivity, quotes_error: bool) -> Option<QueueStatus> {
+    let managed = activity.queue.managed.as_ref()?;
+    (activity.recent.dropped > 0).then(|| {
+        let count = message_count(activity.recent.dropped);
+        let mut detail = format!("The queue recently dropped {count} that failed.");
+        if quotes_error {
+            detail += &latest_error(managed);
+        }
+        new_status(QueueCondition::Dropping, true, detail)
+    })
+}
+
+/// A dead-letter queue is exempt, because retention is how it is cleaned up.
+fn expiry_status(activity: &QueueActivity) -> Option<QueueStatus> {
+    let managed = activity.queue.managed.as_ref()?;
+    (activity.recent.expired > 0 && managed.dead_letter_sources == 0).then(|| {
+        let count = message_count(activity.recent.expired);
+        let detail = format!("The queue recently discarded {count} because of its retention.");
+        new_status(QueueCondition::Dropping, true, detail)
+    })
+}
+
+fn failing_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
+    let (managed, recent) = (activity.queue.managed.as_ref()?, activity.recent);
+    // A rejection is counted only in `died`.
+    let failures = recent.failed.max(recent.died);
+    let has_recovered = managed
+        .last_failure
+        .as_ref()
+        .is_some_and(|failure| managed.totals.done >= failure.done + RECOVERY_STREAK);
+    let summary = match unresolved_failure(&activity.queue, now) {
+        Some(failure) if failure.streak >= FAILING_STREAK => {
+            format!("The last {} deliveries failed.", failure.streak)
+        }
+        _ if failures >= FAILING_COUNT_MIN.max(recent.done) && !has_recovered => {
+            format!(
+                "{failures} of {} recent deliveries failed.",
+                failures + recent.done
+            )
+        }
+        _ => return None,
+    };
+    Some(new_status(
+        QueueCondition::Failing,
+        true,
+        summary + &latest_error(managed),
+    ))
+}
+
+/// Returns a sentence to append, or nothing if no error is known.
+fn latest_error(managed: &ManagedView) -> String {
+    let error = managed
+        .last_failure
+        .as_ref()
+        .map(|failure| error_line(&failure.error));
+    error
+        .filter(|error| !error.is_empty())
+        .map(|error| format!(" Latest error: {}.", error.trim_end_matches('.')))
+        .unwrap_or_default()
+}
+
+fn message_count(count: u64) -> String {
+    match count {
+        1 => "1 message".to_owned(),
+        _ => format!("{count} messages"),
+    }
+}
+
+/// Formats seconds as `45 s`, `5 min`, `23 h 59 min` or `3 d 4 h`.
+fn format_duration(seconds: u64) -> String {
+    let units = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
+    let mut rest = seconds;
+    let parts = units.into_iter().map(|(length, unit)| {
+        let count = rest / length;
+        rest %= length;
+        (count, unit)
+    });
+    let parts = parts.skip_while(|(count, _)| *count == 0).take(2);
+    let parts = parts.filter(|(count, _)| *count > 0);
+    let parts: Vec<_> = parts
+        .map(|(count, unit)| format!("{count} {unit}"))
+        .collect();
+    match parts.is_empty() {
+        true => "0 s".to_owned(),
+        false => parts.join(" "),
     }
 }
 
 fn pause_status(activity: &QueueActivity) -> Option<QueueStatus> {
     let detail = match activity.queue.paused? {
         remaining_s @ ..TIMED_PAUSE_MAX_S => {
-            format!("Delivery is paused for another {remaining_s} s.")
+            format!(
+                "Delivery is paused for another {}.",
+                format_duration(remaining_s)
+            )
         }
         _ => "Delivery is paused until the queue is resumed.".to_owned(),
     };
@@ -198,9 +393,10 @@ fn describe_blocker(message: &MessageView, now: Timestamp) -> String {
     let remaining_s = message
         .until
         .map_or(0, |until| until.ms_since(now).div_ceil(1_000));
-    match message.error.as_str() {
-        "" => format!("{id}, which is retried in {remaining_s} s"),
-        error => format!("{id}, which failed ({error}) and is retried in {remaining_s} s"),
+    let remaining = format_duration(remaining_s);
+    match error_line(&message.error).as_str() {
+        "" => format!("{id}, which is retried in {remaining}"),
+        error => format!("{id}, which failed ({error}) and is retried in {remaining}"),
     }
 }
 
@@ -215,7 +411,7 @@ fn no_workers_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueSt
         let detail = "The queue holds dead letters of other queues.";
         return Some(new_status(QueueCondition::HoldsDeadLetters, false, detail));
     }
-    let age = queue.oldest.map_or(0, |sent| now.seconds_since(sent));
+    let age = queue.oldest.map_or(0, |since| now.seconds_since(since));
     let detail = "Messages are ready, but no worker is taking them.";
     Some(new_status(
         QueueCondition::NoWorkers,
@@ -240,3 +436,6 @@ fn send_error_status(refusal: QueueError) -> QueueStatus {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

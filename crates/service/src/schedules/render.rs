@@ -8,7 +8,7 @@ use trellis_api::{
 use trellis_push::{Annotations, LastRun, Schedule as StoredSchedule, Timing};
 use trellis_types::TubeName;
 
-use crate::{calendar::format_seconds, local::LocalQueues};
+use crate::{calendar::format_seconds, local::LocalQueues, queues::status::receiver_error};
 
 /// The number of upcoming run times in a response.
 const NEXT_SHOWN: usize = 5;
@@ -88,9 +88,12 @@ fn diagnose(
             machine.send_error(&queue, bytes),
             schedule.failed_since_last_run(machine),
             machine.annotations(&queue).cloned(),
+            machine
+                .queue(&queue, replica.now)
+                .and_then(|view| receiver_error(&view, replica.now)),
         )
     });
-    let (refusal, failed, annotations) = state.ok()?;
+    let (refusal, failed, annotations, error) = state.ok()?;
     if let (Some(refusal), Some(next)) = (refusal, schedule.next) {
         return Some(Failure {
             error: format!(
@@ -103,7 +106,9 @@ fn diagnose(
     // Only the totals of the schedule's own queue reflect its messages. Another queue may have other producers.
     let failed = failed.filter(|_| schedule_queue_name(name).is_ok_and(|own| own == queue))?;
     let stopped = Annotations::read(&annotations?).consumer?.stopped;
-    let cause = stopped.or_else(|| local.push().ok()?.last_error(&queue));
+    let cause = stopped
+        .or(error)
+        .or_else(|| local.push().ok()?.last_error(&queue));
     let cause = cause.or_else(|| failed.then(|| format!("see the queue {queue}")))?;
     Some(Failure {
         error: format!("the webhook was not delivered: {cause}"),

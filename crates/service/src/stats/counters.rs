@@ -4,13 +4,14 @@ use trellis_api::{
     Problem, Request,
     fields::check_range,
     routes,
-    stats::{Key, Keys, Percentiles, Range, Rates, Series, Stats, Step},
+    stats::{Key, Keys, Percentiles, Range, Rates, Series, Stats},
 };
 use trellis_node::Histogram;
 use trellis_queue::managed::{Resolution, TimeSeries, Totals};
 use trellis_types::{Timestamp, TubeName};
 
-use crate::{calendar::Calendar, context::Context, local::StateView, queues::render};
+use super::series;
+use crate::{context::Context, local::StateView, queues::render};
 
 const KEYS_MAX: usize = 100;
 /// The number of minutes over which rates are averaged.
@@ -113,26 +114,14 @@ pub(crate) async fn series(
     let Request {
         path: queue, query, ..
     } = request;
-    let (resolution, count) = match query.range.unwrap_or(Range::Hour) {
-        Range::Hour => (Resolution::Minute, 60),
-        Range::Day => (Resolution::Hour, 24),
-        Range::Week => (Resolution::Hour, 168),
-    };
+    let (resolution, count) = series::steps_in(query.range.unwrap_or(Range::Hour));
     let name = queue.clone();
     let result = cx.local.read_linearizable(move |replica| {
         (queue_steps(replica, &name, resolution, count), replica.now)
     });
     let (steps, now) = result.await?;
     let steps = steps.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
-    let calendar = Calendar::at(now);
-    let steps = steps.into_iter().map(|(number, totals)| Step {
-        at: calendar.format(Timestamp(number * resolution.ms())),
-        counts: totals.into(),
-    });
-    Ok(Series {
-        step_s: resolution.ms() / 1_000,
-        steps: steps.collect(),
-    })
+    Ok(series::render(steps, resolution, now))
 }
 
 pub(crate) async fn keys(

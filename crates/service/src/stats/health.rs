@@ -1,6 +1,6 @@
 //! The figures that alerts are based on. Unlike per-queue metrics, they cover all queues of a group.
 
-use std::cell::RefCell;
+use std::{cell::RefCell, collections::BTreeMap};
 
 use trellis_api::{queues::QueueSummary, status::QueueCondition};
 use trellis_node::{Node, UnusedTubes};
@@ -11,12 +11,17 @@ use trellis_queue::managed::DocumentKind;
 
 use crate::queues::status::add_statuses;
 
+/// The most queues that are named for each condition, which bounds the number of time series.
+const NAMED_PER_CONDITION_MAX: usize = 100;
+
 /// The state of this group's queues and schedules, as one node has applied it.
 #[derive(Clone, Debug, Default)]
 pub struct QueueHealth {
     /// The number of queues and plain tubes in each condition.
     pub conditions: Vec<(QueueCondition, u64)>,
-    /// The age in seconds of the oldest ready message, except in queues that are paused or have only dead letters.
+    /// The queues and plain tubes that need attention, up to a limit for each condition.
+    pub needing_attention: Vec<(String, QueueCondition)>,
+    /// The longest wait of a ready message in seconds, except in queues that are paused or have only dead letters.
     pub backlog_age_s: u64,
     /// Buried messages, and the dead letters that are ready in dead-letter queues.
     pub dead_letters: u64,
@@ -33,11 +38,20 @@ impl QueueHealth {
             conditions: QueueCondition::ALL.map(|condition| (condition, 0)).to_vec(),
             ..Self::default()
         });
+        let named = RefCell::new(BTreeMap::<QueueCondition, usize>::new());
         let consume = |queues: &mut Vec<QueueSummary>| {
-            add_statuses(node, push, queues);
-            queues
-                .drain(..)
-                .for_each(|queue| health.borrow_mut().add(&queue));
+            add_statuses(node, Some(push), queues);
+            let (mut health, mut named) = (health.borrow_mut(), named.borrow_mut());
+            for queue in queues.drain(..) {
+                health.add(&queue);
+                if let Some(status) = queue.status.filter(|status| status.needs_attention) {
+                    let count = named.entry(status.code).or_default();
+                    *count += 1;
+                    if *count <= NAMED_PER_CONDITION_MAX {
+                        health.needing_attention.push((queue.name, status.code));
+                    }
+                }
+            }
         };
         let filter = QueueFilter {
             prefix: "",

@@ -57,6 +57,8 @@ pub(crate) struct Settings {
     pub connections_max: usize,
     /// The node's memory budget, either configured or detected.
     pub memory_bytes_max: u64,
+    /// The limit on the jobs of a tube that has none of its own, or 0.
+    pub default_max_messages: u64,
     /// Whether reads are served without confirmation by the leader.
     pub reads_local: bool,
     /// How long an unreachable node keeps its sessions.
@@ -317,6 +319,7 @@ impl Settings {
             body_bytes_max,
             connections_max: connections as usize,
             memory_bytes_max,
+            default_max_messages: config.default_max_messages,
             reads_local,
             keep_reservations,
             node_lease: Duration::from_millis(lease),

@@ -85,5 +85,6 @@ pub(super) fn member_settings(settings: &Settings) -> MemberSettings {
         join: settings.join.clone(),
         disk_threshold: DiskThreshold { bytes, percent },
         jobs_max: memory::jobs_max(settings.memory_bytes_max),
+        default_messages_max: settings.default_max_messages,
     }
 }

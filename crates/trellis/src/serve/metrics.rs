@@ -73,7 +73,7 @@ impl MetricsCollector {
         gauges.extend(tubes.gauges());
         let health = self.push.get().map(|push| QueueHealth::collect(node, push));
         gauges.extend(health.iter().flat_map(health_gauges));
-        let conditions = health.into_iter().flat_map(|health| health.conditions);
+        let health = health.unwrap_or_default();
         gauges.push((
             "client_connections_max",
             "Maximum number of client connections on this node",
@@ -124,8 +124,11 @@ impl MetricsCollector {
             deliveries_excused: node
                 .data_plane()
                 .queue_metrics(|all| all.excused_deliveries),
-            statuses: conditions
+            statuses: (health.conditions.into_iter())
                 .map(|(code, count)| (code.name(), count))
+                .collect(),
+            needing_attention: (health.needing_attention.into_iter())
+                .map(|(queue, code)| (queue, code.name()))
                 .collect(),
         })
     }
@@ -168,7 +171,7 @@ fn health_gauges(health: &QueueHealth) -> [(&'static str, &'static str, i64); 4]
     [
         (
             "backlog_age_seconds",
-            "Age of the oldest ready message, except in queues that are paused or have only dead letters",
+            "Longest wait of a message since it became ready, except in queues that are paused or have only dead letters",
             to_gauge(health.backlog_age_s),
         ),
         (
@@ -244,7 +247,7 @@ struct TubeScan {
     labeled: Vec<TubeMetrics>,
     /// The number of paused tubes.
     paused: i64,
-    /// The highest age of any tube's next ready job, in seconds.
+    /// The longest wait of a ready job in any tube, in seconds.
     max_ready_age: u64,
 }
 
@@ -255,8 +258,9 @@ impl TubeScan {
             let Some(view) = machine.tube(name, now) else {
                 continue;
             };
-            let next = machine.peek_ready(name);
-            let ready_age = next.and_then(|job| Some(machine.job(job, now)?.age_seconds));
+            let ready_age = machine
+                .oldest_ready(name)
+                .map(|since| now.seconds_since(since));
             let paused = view.pause_left_seconds > 0;
             scan.paused += i64::from(paused);
             scan.max_ready_age = scan.max_ready_age.max(ready_age.unwrap_or(0));
@@ -282,7 +286,7 @@ impl TubeScan {
             ),
             (
                 "ready_age_seconds",
-                "Maximum age of a tube's next ready job among the first 1,000 tubes",
+                "Longest wait of a ready job among the first 1,000 tubes",
                 to_gauge(self.max_ready_age),
             ),
         ]
@@ -440,6 +444,16 @@ fn status_gauges(
             "jobs_max",
             "Maximum number of jobs that fit into the smallest member's memory",
             to_gauge(status.jobs_max),
+        ),
+        (
+            "memory_used_bytes",
+            "Memory that jobs, messages and queues are charged, including what is reserved for failures",
+            to_gauge(status.memory_used_bytes),
+        ),
+        (
+            "memory_allowed_bytes",
+            "Used memory at which new jobs and messages are refused",
+            to_gauge(status.memory_allowed_bytes),
         ),
         (
             "job_bytes_max",

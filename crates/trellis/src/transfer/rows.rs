@@ -82,6 +82,7 @@ pub(crate) fn to_job_row(header: &Header, extras: &JobRowExtras, now: Timestamp)
             State::Delayed if until > now => JobState::Delayed { until },
             State::Delayed | State::Ready | State::Deleted => JobState::Ready,
         },
+        ready_since: Timestamp(0),
         reserves: header.reserves,
         undelivered: 0,
         timeouts: header.timeouts,

@@ -213,6 +213,7 @@ impl Host {
                 join: self.join.iter().map(|name| address(name)).collect(),
                 disk_threshold: DiskThreshold::default(),
                 jobs_max: self.jobs_max,
+                default_messages_max: 0,
             },
             version: "0.0.0-sim".to_owned(),
         }

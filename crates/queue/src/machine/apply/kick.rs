@@ -84,7 +84,7 @@ impl Machine {
                 self.make_ready_with(id, count_kick, out);
                 CommandReply::KickedJob
             }
-            Some(PackedState::Ready | PackedState::Reserved) | None => CommandReply::NotFound,
+            Some(PackedState::Ready(_) | PackedState::Reserved) | None => CommandReply::NotFound,
         }
     }
 }

@@ -53,6 +53,11 @@ impl Machine {
                 }
             }
             Setting::HistoryClusterId(cluster_id) => self.set_history_cluster_id(cluster_id),
+            Setting::DefaultMessagesMax(max) => {
+                if self.at_level_4() {
+                    self.meta.default_messages_max = max;
+                }
+            }
             Setting::FeatureLevel(level) => {
                 let was_below_level_3 = !self.at_level_3();
                 self.meta.raise_level(level);

@@ -54,16 +54,21 @@ impl Machine {
         }
     }
 
-    fn set_pause(&mut self, id: TubeId, pause: Seconds, until: Timestamp) {
+    pub(super) fn set_pause(&mut self, id: TubeId, pause: Seconds, until: Timestamp) {
         self.mark_dirty(Key::Tube(id));
+        let records_end = self.at_level_4() && pause == Seconds(0);
         let Some(tube) = self.tubes.get_mut(id) else {
             return;
         };
         if tube.is_paused() {
             self.timers.pauses.remove(&(tube.pause_until, id));
         }
+        tube.pause_until = match (records_end, tube.is_paused()) {
+            (false, _) => until,
+            (true, true) => self.meta.now,
+            (true, false) => tube.pause_until,
+        };
         tube.pause = pause;
-        tube.pause_until = until;
         if tube.is_paused() {
             self.timers.pauses.insert((until, id));
         } else {

@@ -1,7 +1,7 @@
 //! The command `put`, and the creation of jobs.
 
 use bytes::Bytes;
-use trellis_types::{JobId, Priority, Seconds, TubeName, limits};
+use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName, limits};
 
 use crate::{
     Change, CommandReply, JobState, Key, Outcome, TubeId,
@@ -95,7 +95,7 @@ impl Machine {
             order,
             tube,
             created: self.meta.now,
-            state: PackedState::from_state(state),
+            state: PackedState::from_state(state, Timestamp(0)),
             priority: new_job.priority,
             delay: new_job.delay,
             ttr: new_job.ttr,

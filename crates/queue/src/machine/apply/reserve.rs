@@ -114,7 +114,7 @@ impl Machine {
         self.transition(id, state, |job| job.reserves = attempt);
         self.on_delivery_started(id, tube, body_bytes);
         if let Some(tube) = self.tubes.get_mut(tube) {
-            tube.last_reserved.0 = self.meta.now;
+            tube.progress.reserved = self.meta.now;
         }
         Some(attempt)
     }

@@ -27,6 +27,9 @@ impl Machine {
             .counts
             .job_bytes
             .saturating_add(u64::from(job.body_bytes));
+        if let Some(tube) = self.tubes.get_mut(tube) {
+            tube.ready_times.add(&job);
+        }
         self.jobs.insert(job);
         self.index_job(tube, key, state, was_reserved);
         self.index_age(id, true);
@@ -53,9 +56,18 @@ impl Machine {
                 self.returned_expired.push(id);
             }
         }
+        let ready_since = match self.at_level_4() {
+            true => self.meta.now,
+            false => Timestamp(0),
+        };
         if let Some(job) = self.jobs.get_mut(id) {
             update(job);
-            job.state = PackedState::from_state(state);
+            job.state = PackedState::from_state(state, ready_since);
+            if state == JobState::Ready
+                && let Some(tube) = self.tubes.get_mut(job.tube)
+            {
+                tube.ready_times.add(job);
+            }
             let (key, new_tube, was_reserved) = (job.ready_key(), job.tube, job.reserves > 0);
             if new_tube != tube {
                 self.on_job_moved(id, tube, new_tube);
@@ -80,7 +92,7 @@ impl Machine {
             is_queue = tube.managed.is_some();
         }
         if is_queue {
-            self.account_memory(self.failure_bytes_in(tube), 0);
+            self.account_memory(self.failure_bytes_of(id, tube), 0);
             self.drop_attributes(id);
             self.clear_pull_worker(id);
         }
@@ -211,6 +223,15 @@ impl Machine {
                 Some(_) => message_group_of(&self.attributes, key.job),
             };
             tube.unindex_job(key, state, message_group);
+            match state {
+                JobState::Ready => {
+                    if let Some(job) = self.jobs.get(key.job) {
+                        tube.ready_times.remove(job);
+                    }
+                }
+                JobState::Reserved { .. } => tube.progress.settled = self.meta.now,
+                JobState::Delayed { .. } | JobState::Buried { .. } => {}
+            }
             if message_group.is_none() && tube.shares_turn() {
                 self.changed_shared_turns.insert(id);
             }

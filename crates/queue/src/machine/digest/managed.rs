@@ -162,6 +162,15 @@ fn hash_counters(counters: &Counters, hash: &mut RowHasher) {
     hash.write_tagged(1, counters.unkeyed_order);
     hash.write_tagged(2, counters.history_complete_since.0);
     hash.write_tagged(3, counters.fault_sequence);
+    if let Some(failure) = &counters.last_failure {
+        hash.write_tagged(4, failure.job.0);
+        hash.write_u64(failure.at.0);
+        hash.write_str(&failure.error);
+        hash.write_u64(failure.is_rejection.into());
+        hash.write_u64(failure.done);
+        hash.write_u64(failure.streak);
+    }
+    hash.write_tagged(5, counters.converted_before);
 }
 
 fn hash_time_series(series: &TimeSeries, hash: &mut RowHasher) {

@@ -58,6 +58,7 @@ fn fingerprint(row: &Row) -> u64 {
                 hash.write_tagged(6, pause.from.0);
                 hash.write_tagged(7, pause.until.0);
             }
+            hash.write_tagged(8, row.default_messages_max);
             hash.finish()
         }
         Row::Tube(row) => {
@@ -119,6 +120,7 @@ fn fingerprint(row: &Row) -> u64 {
             }
             hash.write_worker(row.worker.as_deref());
             hash.write_tagged(8, row.trailer_bytes.into());
+            hash.write_tagged(9, row.ready_since.0);
             hash.finish()
         }
         Row::Incarnation(row) => {

@@ -276,7 +276,7 @@ impl Loader {
                 format!("job {id} has no TTR")
             })?;
             let state = match (job.state, reservations.get(&id)) {
-                (PackedState::Ready, _) => JobState::Ready,
+                (PackedState::Ready(_), _) => JobState::Ready,
                 (PackedState::Delayed(until), _) => JobState::Delayed { until },
                 (PackedState::Buried(sequence), _) => {
                     ensure(
@@ -326,6 +326,10 @@ impl Loader {
             machine.index_job(job.tube, job.ready_key(), state, job.reserves > 0);
             if let Some(tube) = machine.tubes.get_mut(job.tube) {
                 tube.bytes = tube.bytes.saturating_add(bytes);
+                tube.ready_times.add(job);
+                if let JobState::Reserved { reserved_at, .. } = state {
+                    tube.progress.reserved = tube.progress.reserved.max(reserved_at);
+                }
             }
         }
         machine.jobs = jobs;

@@ -1,4 +1,4 @@
-//! Finds the limit that prevents a queue from delivering its ready messages, for status reports.
+//! Collects the facts for a queue's status: its progress, its recent outcomes and the limit that blocks it.
 
 use trellis_types::{Timestamp, TubeName};
 
@@ -7,11 +7,13 @@ use crate::{
         Machine,
         state::{ManagedQueue, ReadyKey},
     },
-    managed::{DeliveryBlocker, MessageGroupId, Phase, QueueActivity},
+    managed::{DeliveryBlocker, MessageGroupId, Phase, QueueActivity, Resolution, Totals},
 };
 
 /// The search for a blocking message examines at most this many keys, and this many messages of one key.
 const EXAMINED_MAX: usize = 100;
+/// See [`QueueActivity::recent`].
+const RECENT_MINUTES: u64 = 5;
 
 impl Machine {
     /// Returns the delivery status of a queue or plain tube, or `None` if it does not exist.
@@ -30,13 +32,31 @@ impl Machine {
                 .or(rate.map(DeliveryBlocker::Rate))
                 .or_else(|| tube.ready.is_empty().then(|| self.blocked_key(managed))?)
         });
+        let next = self.peek_ready(name).and_then(|job| self.jobs.get(job));
         Some(QueueActivity {
             queue: self.queue(name, now)?,
             blocker,
-            send_error: tube.managed.as_ref().and_then(|_| self.send_error(name, 1)),
-            last_reserved: tube.last_reserved.0,
+            send_error: self.check_admission(*self.tube_ids.get(name)?, 1).err(),
+            last_reserved: tube.progress.reserved,
+            last_progress: tube.progress.reserved.max(tube.progress.settled),
+            timeout: next.map(|job| self.ttr_of(job)).unwrap_or_default(),
+            recent: self.recent_totals(name, now).unwrap_or_default(),
             ready_dead_letters: self.dead_letter_counts(name).ready,
         })
+    }
+
+    fn recent_totals(&self, name: &TubeName, now: Timestamp) -> Option<Totals> {
+        let first = Resolution::Minute
+            .bucket_at(now)
+            .saturating_sub(RECENT_MINUTES);
+        let mut sum = Totals::default();
+        for bucket in self.time_buckets(name, Resolution::Minute, 60, now)? {
+            if bucket.number < first && sum.done > 0 {
+                break;
+            }
+            sum = sum.plus(&bucket.totals);
+        }
+        Some(sum)
     }
 
     /// Finds a key whose ready messages are blocked by another message. A key that waits for a retry is preferred to

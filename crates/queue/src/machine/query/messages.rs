@@ -27,7 +27,7 @@ impl Machine {
             attributes.and_then(|attributes| self.message_groups.get(&attributes.message_group?));
         let is_dead_letter = attributes.is_some_and(|attributes| attributes.dead_letter.is_some());
         let (phase, until) = match job.state {
-            PackedState::Ready => (Phase::Ready, None),
+            PackedState::Ready(_) => (Phase::Ready, None),
             PackedState::Delayed(until) => (Phase::Delayed, Some(until)),
             PackedState::Reserved => (
                 Phase::InFlight,

@@ -19,9 +19,6 @@ use trellis_types::{
 use super::{Machine, state::PackedState};
 use crate::{IncarnationView, JobView, ServerView, TubeView};
 
-/// The number of distinct priorities that [`Machine::oldest_ready`] examines.
-const PRIORITIES_SCANNED_MAX: usize = 32;
-
 impl Machine {
     /// Returns the cluster time of the last applied entry.
     pub fn now(&self) -> Timestamp {
@@ -33,7 +30,7 @@ impl Machine {
         let job = self.jobs.get(id)?;
         let reservation = self.reservations.get(&id);
         let (state, end) = match job.state {
-            PackedState::Ready => ("ready", None),
+            PackedState::Ready(_) => ("ready", None),
             PackedState::Delayed(until) => ("delayed", Some(until)),
             PackedState::Reserved => (
                 "reserved",
@@ -115,6 +112,11 @@ impl Machine {
         self.meta.feature_level
     }
 
+    /// See [`Setting::DefaultMessagesMax`](crate::Setting::DefaultMessagesMax).
+    pub fn default_messages_max(&self) -> u64 {
+        self.meta.default_messages_max
+    }
+
     pub fn next_job_id(&self) -> JobId {
         JobId(self.meta.next_job)
     }
@@ -129,18 +131,15 @@ impl Machine {
         self.tubes.values().map(|tube| &tube.name)
     }
 
-    /// Estimates the creation time of the tube's oldest ready job.
-    ///
-    /// It examines only the first job of up to [`PRIORITIES_SCANNED_MAX`] priorities and of a sample of message groups.
-    /// That is usually exact, because jobs of equal priority are sorted by age, even after a release.
+    /// Returns since when the tube's longest-waiting ready job has waited, rounded up to a second. A wait begins when
+    /// the job becomes ready, and again when a pause of the tube ends.
     pub fn oldest_ready(&self, tube: &TubeName) -> Option<Timestamp> {
         let tube = self.tube_by_name(tube)?;
-        let heads = tube.priority_heads().take(PRIORITIES_SCANNED_MAX);
-        let created = |job| self.jobs.get(job).map(|job| job.created);
-        heads
-            .chain(self.sample_first_per_key(tube))
-            .filter_map(created)
-            .min()
+        let since = tube.ready_times.earliest()?;
+        Some(match tube.is_paused() {
+            true => since,
+            false => since.max(tube.pause_until),
+        })
     }
 
     /// Returns the tube's first ready job by (priority, order), even if the tube is paused. If all ready messages wait

@@ -1,5 +1,7 @@
 //! Queries about queues and documents. Several of them also accept a plain tube.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use trellis_types::{Timestamp, TubeName};
 
@@ -7,8 +9,8 @@ use crate::{
     TubeId,
     machine::Machine,
     managed::{
-        Cutoff, Document, DocumentKind, ManagedView, QueueConfig, QueueView, Resolution,
-        TimeSeries, Totals,
+        Cutoff, Document, DocumentKind, FailureRecord, ManagedView, QueueConfig, QueueView,
+        Resolution, TimeBucket, TimeSeries, Totals,
     },
 };
 
@@ -25,6 +27,7 @@ impl Machine {
                 policy: managed.config.policy.clone(),
                 annotations: managed.config.annotations.clone(),
                 totals: managed.counters.totals,
+                last_failure: managed.counters.last_failure.clone(),
                 operations_today: self.operations_today(id, now),
                 dead_letter_sources: managed.dead_letter_sources,
                 deleting: managed.config.deleting,
@@ -88,20 +91,38 @@ impl Machine {
         Some(self.managed(tube)?.stats.series(resolution))
     }
 
-    /// Counts a queue's failed deliveries in the current minute and the 59 before it. Returns `None` if there is no
-    /// such queue.
-    pub fn failures_last_hour(&self, name: &TubeName, now: Timestamp) -> Option<u64> {
+    /// Returns a queue's time buckets, newest first, among the `count` that end with the one containing `now`. Buckets
+    /// without events may be left out. Returns `None` if there is no such queue.
+    pub fn time_buckets(
+        &self,
+        name: &TubeName,
+        resolution: Resolution,
+        count: u64,
+        now: Timestamp,
+    ) -> Option<impl Iterator<Item = TimeBucket> + '_> {
         let managed = self.managed(*self.tube_ids.get(name)?)?;
-        let series = managed.stats.series(Resolution::Minute);
-        let first_bucket = Resolution::Minute.bucket_at(now).saturating_sub(59);
-        let closed = series
-            .closed
-            .iter()
-            .filter(|bucket| bucket.number >= first_bucket);
-        let current = managed.counters.totals.since(&series.totals_at_start);
-        let current = Some(current.failed).filter(|_| series.current_bucket >= first_bucket);
-        let all = closed.map(|bucket| bucket.totals.failed).chain(current);
-        Some(all.fold(0, u64::saturating_add))
+        let series = managed.stats.series(resolution);
+        let current = TimeBucket {
+            number: series.current_bucket,
+            totals: managed.counters.totals.since(&series.totals_at_start),
+        };
+        let first = resolution
+            .bucket_at(now)
+            .saturating_add(1)
+            .saturating_sub(count);
+        let buckets = std::iter::once(current).chain(series.closed.iter().rev().copied());
+        Some(buckets.take_while(move |bucket| bucket.number >= first))
+    }
+
+    /// Counts a queue's events in the current minute and the 59 before it. Returns `None` if there is no such queue.
+    pub fn totals_last_hour(&self, name: &TubeName, now: Timestamp) -> Option<Totals> {
+        let buckets = self.time_buckets(name, Resolution::Minute, 60, now)?;
+        Some(buckets.fold(Totals::default(), |sum, bucket| sum.plus(&bucket.totals)))
+    }
+
+    pub fn last_failure(&self, name: &TubeName) -> Option<&Arc<FailureRecord>> {
+        let managed = self.managed(*self.tube_ids.get(name)?)?;
+        managed.counters.last_failure.as_ref()
     }
 
     /// Returns the cutoff for a selection of messages that is made now.

@@ -30,7 +30,8 @@ pub(crate) struct Job {
 /// A [`JobState`] without the details of a reservation, to keep [`Job`] small.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum PackedState {
-    Ready,
+    /// Holds [`JobRow::ready_since`].
+    Ready(Timestamp),
     Delayed(Timestamp),
     Reserved,
     /// Holds the sequence number that orders buried jobs.
@@ -65,6 +66,17 @@ impl Job {
         }
     }
 
+    /// Returns when the job became ready, or `None` if it is in another state. If that is not recorded, it is
+    /// estimated as the time at which the job first became due.
+    pub(crate) fn ready_since(&self) -> Option<Timestamp> {
+        match self.state {
+            PackedState::Ready(Timestamp(0)) if self.kicks > 0 => Some(self.created),
+            PackedState::Ready(Timestamp(0)) => Some(self.created.after(self.delay)),
+            PackedState::Ready(since) => Some(since),
+            _ => None,
+        }
+    }
+
     /// Returns the job's row, without a trailer or worker. `undelivered` is the number of its reservations that no
     /// client received.
     pub(crate) fn row(&self, state: JobState, undelivered: u32) -> JobRow {
@@ -77,6 +89,10 @@ impl Job {
             ttr: self.ttr,
             created: self.created,
             state,
+            ready_since: match self.state {
+                PackedState::Ready(since) => since,
+                _ => Timestamp(0),
+            },
             reserves: self.reserves,
             undelivered,
             timeouts: self.timeouts,
@@ -96,7 +112,7 @@ impl Job {
             order: row.order,
             tube: row.tube,
             created: row.created,
-            state: PackedState::from_state(row.state),
+            state: PackedState::from_state(row.state, row.ready_since),
             priority: row.priority,
             delay: row.delay,
             ttr: row.ttr,
@@ -112,9 +128,9 @@ impl Job {
 }
 
 impl PackedState {
-    pub(crate) fn from_state(state: JobState) -> Self {
+    pub(crate) fn from_state(state: JobState, ready_since: Timestamp) -> Self {
         match state {
-            JobState::Ready => Self::Ready,
+            JobState::Ready => Self::Ready(ready_since),
             JobState::Delayed { until } => Self::Delayed(until),
             JobState::Reserved { .. } => Self::Reserved,
             JobState::Buried { sequence } => Self::Buried(sequence),
@@ -262,7 +278,7 @@ mod tests {
             order: id,
             tube: TubeId(1),
             created: Timestamp(0),
-            state: PackedState::Ready,
+            state: PackedState::Ready(Timestamp(0)),
             priority: Priority(0),
             delay: Seconds(0),
             ttr: Seconds(1),

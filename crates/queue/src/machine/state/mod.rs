@@ -11,6 +11,7 @@ mod jobs;
 mod message_groups;
 mod name_map;
 mod queue;
+mod ready_times;
 mod report;
 mod resumable;
 mod sessions;

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_types::{IncarnationId, JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 
-use super::{jobs::ReadyKey, message_groups::UNKEYED, queue::ManagedQueue};
+use super::{
+    jobs::ReadyKey, message_groups::UNKEYED, queue::ManagedQueue, ready_times::ReadyTimes,
+};
 use crate::{JobState, TubeId, TubeRow, managed::MessageGroupId};
 
 /// A placeholder reference that keeps a paused tube after the cluster has ended its clients' sessions. It is removed
@@ -27,6 +29,7 @@ pub(crate) struct Tube {
     pub(crate) pauses: u64,
     /// The ready jobs in delivery order. Of the ready messages in a message group, at most the head is here.
     pub(crate) ready: BTreeSet<ReadyKey>,
+    pub(crate) ready_times: ReadyTimes,
     pub(crate) urgent: u64,
     pub(crate) delayed: BTreeSet<(Timestamp, JobId)>,
     /// The number of reserved jobs.
@@ -37,15 +40,21 @@ pub(crate) struct Tube {
     pub(crate) bytes: u64,
     /// The additional state of a managed queue, or `None` for a plain tube.
     pub(crate) managed: Option<Box<ManagedQueue>>,
-    pub(crate) last_reserved: LastReserved,
+    pub(crate) progress: Progress,
 }
 
-/// When this process last applied a reservation in a tube. It is not replicated state: it is neither stored nor
-/// compared, so `apply` must not read it.
+/// When a tube's workers were last active. All nodes observe the same times as they apply the log, but storing them
+/// would add a row to every reservation. They are neither stored nor compared, so `apply` must not read them. Loading
+/// estimates them from the current reservations.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LastReserved(pub(crate) Timestamp);
+pub(crate) struct Progress {
+    /// When a reservation last began.
+    pub(crate) reserved: Timestamp,
+    /// When a reservation last ended or was extended.
+    pub(crate) settled: Timestamp,
+}
 
-impl PartialEq for LastReserved {
+impl PartialEq for Progress {
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -62,13 +71,14 @@ impl Tube {
             deletes: 0,
             pauses: 0,
             ready: BTreeSet::new(),
+            ready_times: ReadyTimes::default(),
             urgent: 0,
             delayed: BTreeSet::new(),
             reserved: 0,
             buried: BTreeMap::new(),
             bytes: 0,
             managed: None,
-            last_reserved: LastReserved::default(),
+            progress: Progress::default(),
         }
     }
 

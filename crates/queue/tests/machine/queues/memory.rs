@@ -286,3 +286,62 @@ fn a_put_frees_expired_dedup_records() {
         ));
     }
 }
+
+#[test]
+fn a_tube_that_fills_the_memory_can_be_limited_and_then_fail() {
+    let (mut fixture, client) = setup_at_level(4);
+    fixture.set(Setting::JobsMax(2 * JOBS_MAX));
+    let put = |fixture: &mut Fixture, tube| fixture.request(client, put(tube, 0, 0, 60, "body"));
+    while put(&mut fixture, "noisy") != CommandReply::OutOfMemory {}
+    let limited = Policy {
+        messages_max: Some(10),
+        ..two_retries()
+    };
+    fixture.configure_queue(client, "noisy", limited);
+    let full = fixture.machine.memory_bytes();
+    assert!(full <= 2 * LIMIT + 2 * LIMIT / 16);
+
+    // No memory is left for the details of these failures, and no job is lost.
+    fixture.reject_next(client, "noisy");
+    let lease = fixture.lease_one(client, "noisy").unwrap();
+    fixture.fail_lease(client, "noisy", lease);
+    assert_eq!(fixture.message(JobId(1)).phase, Phase::Dead);
+    let failed = fixture.message(lease.job);
+    assert_eq!((failed.phase, failed.failures), (Phase::Delayed, 0));
+    assert_eq!(fixture.machine.memory_bytes(), full);
+
+    for _ in 0..20 {
+        let lease = fixture.lease_one(client, "noisy").unwrap();
+        fixture.settle(client, "noisy", lease, Disposition::Ack);
+    }
+    assert_eq!(put(&mut fixture, "noisy"), CommandReply::OutOfMemory);
+    assert_ne!(put(&mut fixture, "quiet"), CommandReply::OutOfMemory);
+    let lease = fixture.lease_one(client, "noisy").unwrap();
+    fixture.fail_lease(client, "noisy", lease);
+    assert_eq!(fixture.message(lease.job).failures, 1);
+    while let Some(lease) = fixture.lease_one(client, "noisy") {
+        fixture.fail_lease(client, "noisy", lease);
+    }
+    assert!(fixture.machine.memory_bytes() <= 2 * LIMIT);
+}
+
+#[test]
+fn the_default_limit_applies_to_tubes_and_to_queues_without_their_own() {
+    for (level, expected) in [(3, [5, 5, 4]), (4, [2, 2, 4])] {
+        let (mut fixture, client) = setup_at_level(level);
+        fixture.set(Setting::DefaultMessagesMax(2));
+        fixture.configure_queue(client, "queue", two_retries());
+        let larger = Policy {
+            messages_max: Some(4),
+            ..two_retries()
+        };
+        fixture.configure_queue(client, "larger", larger);
+        let accepted = ["plain", "queue", "larger"].map(|tube| {
+            let replies = (0..5).map(|_| fixture.request(client, put(tube, 0, 0, 60, "body")));
+            replies
+                .filter(|reply| *reply != CommandReply::OutOfMemory)
+                .count()
+        });
+        assert_eq!(accepted, expected);
+    }
+}

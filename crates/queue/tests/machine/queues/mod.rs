@@ -17,6 +17,7 @@ mod retrying;
 mod sending;
 mod sqs;
 mod statistics;
+mod status;
 mod timing;
 
 use bytes::Bytes;

@@ -401,6 +401,7 @@ proptest! {
                 9 => fixture.set(Setting::JobsMax(10 + ms / 10)),
                 10 => fixture.set(Setting::HistoryBytesMax(ms.saturating_sub(200))),
                 11 => fixture.apply_leader_command(LeaderCommand::RecordQueueFault(name("a"))),
+                12 => fixture.set(Setting::DefaultMessagesMax(ms % 8)),
                 _ => {}
             }
             // `submit` runs `Machine::check` after the entry.

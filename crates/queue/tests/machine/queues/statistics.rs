@@ -56,7 +56,9 @@ fn recent_failures_cover_one_hour_and_only_queues() {
     fixture.put(client, "plain");
     let recent_failures = |fixture: &Fixture, queue| {
         let machine = &fixture.machine;
-        machine.failures_last_hour(&name(queue), machine.now())
+        machine
+            .totals_last_hour(&name(queue), machine.now())
+            .map(|totals| totals.failed)
     };
     for (at, count) in [(0, 1), (1_800, 2)] {
         fixture.at(at);

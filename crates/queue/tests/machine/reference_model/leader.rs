@@ -80,7 +80,9 @@ impl ReferenceModel {
                 Setting::JobBytesMax(max) => self.job_bytes_max = max,
                 Setting::TubesMax(max) => self.tubes_max = max,
                 Setting::WatchNamesMax(max) => self.watch_names_max = max,
-                Setting::HistoryBytesMax(_) | Setting::HistoryClusterId(_) => {}
+                Setting::HistoryBytesMax(_)
+                | Setting::HistoryClusterId(_)
+                | Setting::DefaultMessagesMax(_) => {}
                 Setting::FeatureLevel(level) => {
                     self.feature_level = self.feature_level.max(level);
                 }

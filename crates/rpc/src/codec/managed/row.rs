@@ -1,12 +1,14 @@
 //! Converts the state rows of managed queues to and from protobuf.
 
+use std::sync::Arc;
+
 use trellis_queue::{
     TubeId,
     managed::{
         Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo,
         DeadLetterReason, DedupItem, DedupRecord, DedupRow, Document, DocumentId, DocumentRow,
-        MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow, Resolution,
-        TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
+        FailureRecord, MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow,
+        Resolution, TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
     },
 };
 use trellis_types::{
@@ -94,6 +96,19 @@ impl From<&CountersRow> for pb::CountersRow {
             unkeyed_order: row.counters.unkeyed_order,
             history_complete_since: row.counters.history_complete_since.0,
             fault_sequence: row.counters.fault_sequence,
+            last_failure: row
+                .counters
+                .last_failure
+                .as_ref()
+                .map(|failure| pb::FailureRecord {
+                    job: failure.job.0,
+                    at: failure.at.0,
+                    error: failure.error.clone(),
+                    is_rejection: failure.is_rejection,
+                    done: failure.done,
+                    streak: failure.streak,
+                }),
+            converted_before: row.counters.converted_before,
         }
     }
 }
@@ -112,6 +127,17 @@ pub(in super::super) fn decode_counters_row(row: &pb::CountersRow) -> CountersRo
             unkeyed_order: row.unkeyed_order,
             history_complete_since: Timestamp(row.history_complete_since),
             fault_sequence: row.fault_sequence,
+            last_failure: row.last_failure.as_ref().map(|failure| {
+                Arc::new(FailureRecord {
+                    job: JobId(failure.job),
+                    at: Timestamp(failure.at),
+                    error: failure.error.clone(),
+                    is_rejection: failure.is_rejection,
+                    done: failure.done,
+                    streak: failure.streak,
+                })
+            }),
+            converted_before: row.converted_before,
         },
     }
 }

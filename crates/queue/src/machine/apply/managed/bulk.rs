@@ -86,6 +86,7 @@ impl Machine {
         target: Option<TubeId>,
     ) -> Result<(), QueueError> {
         let mut added: BTreeMap<TubeId, (u64, u64)> = BTreeMap::new();
+        let mut failure_bytes = 0_u64;
         for job in jobs.iter().filter_map(|id| self.jobs.get(*id)) {
             let target = match action {
                 BulkOperation::Retry if job.tube == queue => None,
@@ -96,19 +97,14 @@ impl Machine {
                 let (messages, bytes) = added.entry(target).or_default();
                 *messages = messages.saturating_add(1);
                 *bytes = bytes.saturating_add(job.body_bytes.into());
+                // A job of a plain tube, or a converted one, may not have reserved memory for a failure yet.
+                let missing = self
+                    .failure_bytes_in(target)
+                    .saturating_sub(self.failure_bytes_of(job.id, job.tube));
+                failure_bytes = failure_bytes.saturating_add(missing);
             }
         }
-        // A job that moves from a plain tube into a queue has not yet reserved memory for a failure.
-        let failure_bytes = added.iter().map(|(target, (messages, _))| {
-            let per_message = self
-                .failure_bytes_in(*target)
-                .saturating_sub(self.failure_bytes_in(queue));
-            messages.saturating_mul(per_message)
-        });
-        if !self.has_free_bytes(
-            failure_bytes.fold(0, u64::saturating_add),
-            MemoryPurpose::Growth,
-        ) {
+        if !self.has_free_bytes(failure_bytes, MemoryPurpose::Growth) {
             return Err(QueueError::MemoryFull);
         }
         added
@@ -240,7 +236,7 @@ impl Machine {
             return Some(Phase::Dead);
         }
         Some(match job.state {
-            PackedState::Ready => Phase::Ready,
+            PackedState::Ready(_) => Phase::Ready,
             PackedState::Delayed(_) => Phase::Delayed,
             PackedState::Reserved => Phase::InFlight,
             PackedState::Buried(_) => Phase::Dead,

@@ -48,15 +48,18 @@ impl Machine {
         let converted = existing
             .filter(|_| is_new)
             .and_then(|tube| self.tubes.get(tube));
-        let failure_bytes =
-            converted.map_or(0, |tube| tube.job_count().saturating_mul(FAILURE_BYTES));
+        // From feature level 4, a converted job reserves its memory when it first fails. Otherwise the tubes that most
+        // need a limit could not get one.
+        let failure_bytes = converted
+            .filter(|_| !self.at_level_4())
+            .map_or(0, |tube| tube.job_count().saturating_mul(FAILURE_BYTES));
         let size = queue_bytes(
             &self.policy_at_current_level(&command.policy),
             &command.annotations,
         )
         .saturating_add(failure_bytes);
         let backlog = existing
-            .filter(|_| !is_new)
+            .filter(|_| !is_new || self.at_level_4())
             .and_then(|tube| self.tubes.get(tube))
             .map_or(0, |tube| tube.job_count());
         if !self.may_grow(size_before, size) && !self.may_grow_to_drain(size_before, size, backlog)
@@ -117,6 +120,12 @@ impl Machine {
         } else if let Some(managed) = self.managed_mut(tube) {
             managed.config = config;
         }
+        if old_config
+            .as_ref()
+            .is_some_and(|old| old.annotations != command.annotations)
+        {
+            self.reset_failure_streak(tube);
+        }
         let old_policy = old_config.map(|config| config.policy);
         let old_dead_letter_queue = old_policy
             .as_ref()
@@ -168,9 +177,12 @@ impl Machine {
         for resolution in Resolution::ALL {
             self.mark_dirty(Key::TimeSeries(tube, resolution));
         }
-        let now = self.meta.now;
+        let (now, at_level_4) = (self.meta.now, self.at_level_4());
         if let Some(tube) = self.tubes.get_mut(tube) {
             let mut managed = ManagedQueue::new(config);
+            if at_level_4 && tube.has_jobs() {
+                managed.counters.converted_before = self.meta.next_job;
+            }
             managed.counters.totals.moved_in = tube.job_count();
             for resolution in Resolution::ALL {
                 let series = managed.stats.series_mut(resolution);

@@ -5,6 +5,8 @@
 //! per log entry. Only those in flight are deleted all at once, in the last step. The mark and the timer are
 //! replicated, so the deletion finishes even if the node that requested it fails.
 
+use trellis_types::{Seconds, Timestamp};
+
 use super::settle::RemovalReason;
 use crate::{
     CommandReply, Event, Key, Outcome, TubeId,
@@ -104,6 +106,10 @@ impl Machine {
                 session,
                 reply: CommandReply::Managed(Box::new(ManagedReply::Refused(QueueError::NoQueue))),
             });
+        }
+        // The plain tube remains if a client watches it, and must not inherit the queue's pause.
+        if self.at_level_4() {
+            self.set_pause(tube, Seconds(0), Timestamp(0));
         }
         self.remove_tube_if_unused(tube);
         if self.is_paused_plain_tube(&name) {

@@ -120,7 +120,7 @@ impl Machine {
         };
         self.jobs
             .get(id)
-            .is_some_and(|job| job.state == PackedState::Ready)
+            .is_some_and(|job| matches!(job.state, PackedState::Ready(_)))
             && self.message_group_of(id).is_none_or(may_start)
     }
 

@@ -47,6 +47,12 @@ impl Machine {
         self.update_totals(tube, |totals| {
             totals.failed = totals.failed.saturating_add(1);
         });
+        if self.lacks_failure_memory(id) {
+            // The failure cannot be stored with the job, so it costs no retry.
+            let backoff = self.backoff_ms(tube, id, 1).max(failure.delay_ms);
+            self.requeue(id, backoff, update, out);
+            return;
+        }
         let reservation = self.reservations.get(&id).filter(|_| self.at_level_3());
         let since = reservation
             .map(|reservation| reservation.reserved_at)
@@ -244,7 +250,10 @@ impl Machine {
         if let Some(tube) = self.tubes.get_mut(target) {
             tube.bytes = tube.bytes.saturating_add(bytes);
         }
-        self.account_memory(self.failure_bytes_in(source), self.failure_bytes_in(target));
+        self.account_memory(
+            self.failure_bytes_of(id, source),
+            self.failure_bytes_in(target),
+        );
         if self.managed(target).is_none() {
             self.drop_attributes(id);
             return;
@@ -262,6 +271,7 @@ impl Machine {
     pub(super) fn attributes_mut(&mut self, id: JobId) -> &mut Attributes {
         self.mark_dirty(Key::Attributes(id));
         if !self.attributes.contains_key(&id) {
+            self.account_memory(0, self.deferred_failure_bytes(id));
             self.counts.extra_job_equivalents = self.counts.extra_job_equivalents.saturating_add(1);
         }
         self.attributes.entry(id).or_default()

@@ -12,7 +12,10 @@ use std::collections::BTreeSet;
 
 use trellis_types::{JobId, Timestamp, TubeName, limits};
 
-use super::fail::Failure;
+use super::{
+    fail::Failure,
+    last_failure::{DISCONNECTED, TIMED_OUT},
+};
 use crate::{
     Key, Outcome, TubeId,
     machine::{
@@ -104,8 +107,8 @@ impl Machine {
         self.record_attempt(id, outcome);
         let error = match reason {
             _ if !self.at_level_3() => "",
-            AbandonReason::TimedOut => "the delivery timed out",
-            AbandonReason::Disconnected => "the worker disconnected",
+            AbandonReason::TimedOut => TIMED_OUT,
+            AbandonReason::Disconnected => DISCONNECTED,
         };
         self.fail_delivery(id, Failure { delay_ms: 0, error }, update, out);
     }

@@ -6,7 +6,7 @@
 //!
 //! The total is not stored in a row. It is updated with each change, and recounted on loading.
 
-use trellis_types::limits::JOB_MEMORY_BYTES;
+use trellis_types::{JobId, limits::JOB_MEMORY_BYTES};
 
 use crate::{
     TubeId,
@@ -40,7 +40,7 @@ impl Machine {
     /// Returns whether `extra_bytes` fit within the limit and the headroom for `purpose`. Always true below feature
     /// level 3, which counts items instead.
     pub(super) fn has_free_bytes(&self, extra_bytes: u64, purpose: MemoryPurpose) -> bool {
-        let limit = self.meta.jobs_max.saturating_mul(JOB_MEMORY_BYTES);
+        let limit = self.memory_bytes_max();
         let headroom = match purpose {
             MemoryPurpose::Growth => 0,
             MemoryPurpose::Statistics => limit / 32,
@@ -108,6 +108,11 @@ impl Machine {
         jobs.saturating_add(self.counts.managed_bytes)
     }
 
+    /// Returns the value of [`Self::memory_bytes`] at which new jobs are refused.
+    pub fn memory_bytes_max(&self) -> u64 {
+        self.meta.jobs_max.saturating_mul(JOB_MEMORY_BYTES)
+    }
+
     /// Updates the total for state whose size has changed from `old_bytes` to `new_bytes`.
     pub(crate) fn account_memory(&mut self, old_bytes: u64, new_bytes: u64) {
         let bytes = self.counts.managed_bytes.saturating_add(new_bytes);
@@ -119,17 +124,51 @@ impl Machine {
         self.managed(tube).map_or(0, |_| FAILURE_BYTES)
     }
 
+    /// Like [`Self::failure_bytes_in`], for a job that exists.
+    pub(crate) fn failure_bytes_of(&self, job: JobId, tube: TubeId) -> u64 {
+        match self.defers_failure_memory(job, tube) {
+            true => 0,
+            false => self.failure_bytes_in(tube),
+        }
+    }
+
+    /// See [`Counters::converted_before`](crate::managed::Counters::converted_before).
+    fn defers_failure_memory(&self, job: JobId, tube: TubeId) -> bool {
+        self.managed(tube)
+            .is_some_and(|managed| job.0 < managed.counters.converted_before)
+            && !self.attributes.contains_key(&job)
+    }
+
+    /// Returns the memory that a job must still reserve before it gets attributes.
+    pub(super) fn deferred_failure_bytes(&self, job: JobId) -> u64 {
+        let tube = self.jobs.get(job).map(|job| job.tube);
+        match tube.is_some_and(|tube| self.defers_failure_memory(job, tube)) {
+            true => FAILURE_BYTES,
+            false => 0,
+        }
+    }
+
+    /// Returns whether a converted job cannot get attributes now, because memory is full.
+    pub(super) fn lacks_failure_memory(&self, job: JobId) -> bool {
+        !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Growth)
+    }
+
     /// Computes the memory total from scratch, after loading.
     pub(crate) fn recount_memory(&mut self) {
-        let queues = self.tubes.values().filter_map(|tube| {
-            let reserved = tube.job_count().saturating_mul(FAILURE_BYTES);
-            Some(managed_bytes(tube.managed.as_deref()?).saturating_add(reserved))
-        });
+        let queues = self
+            .tubes
+            .values()
+            .filter_map(|tube| tube.managed.as_deref().map(managed_bytes));
         let documents = self
             .documents
             .iter()
             .map(|(_, item)| stored_document_bytes(item));
         self.counts.managed_bytes = queues
+            .chain(
+                self.jobs
+                    .iter()
+                    .map(|job| self.failure_bytes_of(job.id, job.tube)),
+            )
             .chain(self.attributes.values().map(|item| attribute_bytes(item)))
             .chain(
                 self.message_groups

@@ -25,6 +25,7 @@ mod expiry;
 pub(super) mod fail;
 pub(super) mod faults;
 mod history;
+mod last_failure;
 mod memory;
 mod message_group;
 mod report;

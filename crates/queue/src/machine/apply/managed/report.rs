@@ -1,6 +1,6 @@
 //! Collects what happens to messages during one log entry: records for message history, and timings for metrics.
 //!
-//! These functions only append to the [`EntryReport`](crate::machine::state::EntryReport). At the end of the entry,
+//! These functions append to the [`EntryReport`](crate::machine::state::EntryReport). At the end of the entry,
 //! `apply` assigns the records to history segments and moves the rest into its outcome.
 
 use trellis_types::{JobId, Timestamp};
@@ -43,6 +43,7 @@ impl Machine {
         if outcome == AttemptOutcome::Interrupted {
             self.report.excused_deliveries = self.report.excused_deliveries.saturating_add(1);
         }
+        self.record_failure(tube, id, outcome, error);
         let has_run = matches!(
             outcome,
             AttemptOutcome::Done

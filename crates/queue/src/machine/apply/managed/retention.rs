@@ -141,10 +141,7 @@ impl Machine {
     ///
     /// The sample starts at a message group that is derived from the cluster time. It therefore varies between calls at
     /// different times, but is the same on all nodes.
-    pub(crate) fn sample_first_per_key<'a>(
-        &'a self,
-        tube: &'a Tube,
-    ) -> impl Iterator<Item = JobId> + 'a {
+    fn sample_first_per_key<'a>(&'a self, tube: &'a Tube) -> impl Iterator<Item = JobId> + 'a {
         let keyed = tube.managed.as_ref().map(|managed| &managed.keyed_ready);
         let id_range = keyed.and_then(|keyed| Some((keyed.first()?.0.0, keyed.last()?.0.0)));
         let (first, last) = id_range.unwrap_or_default();
@@ -200,7 +197,7 @@ impl Machine {
     /// The start is normally computed from the job's creation time and delay, which needs no attributes row. Call this
     /// before the delay is cut short or overwritten.
     pub(crate) fn pin_retention_start(&mut self, job: JobId) {
-        if !self.at_level_3() || self.queue_of(job).is_none() {
+        if !self.at_level_3() || self.queue_of(job).is_none() || self.lacks_failure_memory(job) {
             return;
         }
         let at = self

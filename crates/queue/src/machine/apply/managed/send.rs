@@ -300,12 +300,13 @@ impl Machine {
         }
     }
 
-    /// Checks whether a queue can accept another message of this size. Always succeeds for a plain tube.
+    /// Checks whether a queue can accept another message of this size. For a plain tube, it checks only the default
+    /// limit on messages.
     pub(crate) fn check_admission(&self, tube: TubeId, body_bytes: u32) -> Result<(), QueueError> {
+        self.check_queue_limits(tube, 1, body_bytes.into())?;
         let Some(managed) = self.managed(tube) else {
             return Ok(());
         };
-        self.check_queue_limits(tube, 1, body_bytes.into())?;
         let policy = &managed.config.policy;
         let exceeds_quota = policy.operations_per_day.is_some_and(|limit| {
             let today = self.operations_today(tube, self.meta.now);
@@ -326,25 +327,33 @@ impl Machine {
             && self.has_free_bytes(message_bytes(), MemoryPurpose::Growth)
     }
 
-    /// Checks that a queue is not closed, and that its size limits allow this many more messages and bytes. Always
-    /// succeeds for a plain tube.
+    /// Checks that a queue is not closed, and that its size limits allow this many more messages and bytes. A plain
+    /// tube has only the default limit on messages.
     pub(super) fn check_queue_limits(
         &self,
         tube: TubeId,
         messages: u64,
         bytes: u64,
     ) -> Result<(), QueueError> {
-        let Some((tube, managed)) = self.tubes.get(tube).zip(self.managed(tube)) else {
+        let Some(tube) = self.tubes.get(tube) else {
             return Ok(());
         };
-        let policy = &managed.config.policy;
+        let policy = tube.managed.as_ref().map(|managed| &managed.config.policy);
+        let default_max = Some(self.meta.default_messages_max).filter(|max| *max > 0);
+        let messages_max = policy
+            .and_then(|policy| policy.messages_max)
+            .or(default_max);
         let exceeds = |limit: Option<u64>, used: u64, added| {
             limit.is_some_and(|limit| used.saturating_add(added) > limit)
         };
-        if policy.closed {
+        if policy.is_some_and(|policy| policy.closed) {
             Err(QueueError::Closed)
-        } else if exceeds(policy.messages_max, tube.job_count(), messages)
-            || exceeds(policy.bytes_max, tube.bytes, bytes)
+        } else if exceeds(messages_max, tube.job_count(), messages)
+            || exceeds(
+                policy.and_then(|policy| policy.bytes_max),
+                tube.bytes,
+                bytes,
+            )
         {
             Err(QueueError::QueueFull)
         } else {
@@ -362,7 +371,7 @@ impl Machine {
 
     /// Returns the error with which a queue's policy would refuse a move of this many messages and bytes now, if any.
     pub fn move_error(&self, name: &TubeName, messages: u64, bytes: u64) -> Option<QueueError> {
-        self.check_queue_limits(self.queue_named(name)?, messages, bytes)
+        self.check_queue_limits(self.tube_id(name)?, messages, bytes)
             .err()
     }
 

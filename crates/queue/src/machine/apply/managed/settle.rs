@@ -8,7 +8,7 @@ use trellis_types::{JobId, Seconds, limits};
 
 use super::{counters::metered_operations, fail::Failure};
 use crate::{
-    Outcome, TubeId,
+    JobState, Outcome, TubeId,
     machine::{
         Machine,
         state::{Job, PackedState},
@@ -96,6 +96,14 @@ impl Machine {
                     error,
                 };
                 self.fail_delivery(id, failure, |_| {}, out);
+            }
+            // A dead letter's details need memory. A job that is buried without them can be retried or moved later.
+            Disposition::Reject { .. } if self.lacks_failure_memory(id) => {
+                self.update_totals(tube, |totals| totals.died = totals.died.saturating_add(1));
+                let sequence = self.allocate_sequence();
+                self.transition(id, JobState::Buried { sequence }, |job| {
+                    job.buries = job.buries.saturating_add(1);
+                });
             }
             Disposition::Reject { error } => {
                 error.clone_into(&mut self.attributes_mut(id).error);

@@ -1,0 +1,123 @@
+//! Message counters and their time series.
+
+use serde::{Deserialize, Serialize};
+use trellis_queue::managed::Totals;
+use utoipa::{IntoParams, ToSchema};
+
+use crate::fields::present;
+
+/// Message counters.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Counts {
+    /// Messages accepted.
+    pub sent: u64,
+    /// Messages moved in, or present when the tube became a queue.
+    pub moved_in: u64,
+    /// Deliveries, including redeliveries.
+    pub delivered: u64,
+    /// Messages acknowledged.
+    pub done: u64,
+    /// Failed deliveries.
+    pub failed: u64,
+    /// Messages that exhausted their retries or were rejected.
+    pub died: u64,
+    /// The part of `died` that was discarded.
+    pub dropped: u64,
+    /// Messages discarded by retention.
+    pub expired: u64,
+    /// Messages deleted by an operator.
+    pub deleted: u64,
+    /// Messages moved to another queue.
+    pub moved_out: u64,
+    /// Sends ignored as duplicates.
+    pub duplicates: u64,
+    /// Metered operations: one per started 64 KiB of each message sent, delivered or settled.
+    pub operations: u64,
+}
+
+impl From<Totals> for Counts {
+    fn from(totals: Totals) -> Self {
+        Self {
+            sent: totals.sent,
+            moved_in: totals.moved_in,
+            delivered: totals.delivered,
+            done: totals.done,
+            failed: totals.failed,
+            died: totals.died,
+            dropped: totals.dropped,
+            expired: totals.expired,
+            deleted: totals.deleted,
+            moved_out: totals.moved_out,
+            duplicates: totals.duplicates,
+            operations: totals.operations,
+        }
+    }
+}
+
+impl From<Counts> for Totals {
+    fn from(counts: Counts) -> Self {
+        Self {
+            sent: counts.sent,
+            moved_in: counts.moved_in,
+            delivered: counts.delivered,
+            done: counts.done,
+            failed: counts.failed,
+            died: counts.died,
+            dropped: counts.dropped,
+            expired: counts.expired,
+            deleted: counts.deleted,
+            moved_out: counts.moved_out,
+            duplicates: counts.duplicates,
+            operations: counts.operations,
+        }
+    }
+}
+
+/// The query of a time series.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct SeriesQuery {
+    /// `1h` has one-minute steps; `24h` and `7d` have one-hour steps. Default: `1h`.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[param(value_type = Range, required = false, inline)]
+    pub range: Option<Range>,
+}
+
+/// The length of a time series.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub enum Range {
+    /// One hour.
+    #[serde(rename = "1h")]
+    Hour,
+    /// One day.
+    #[serde(rename = "24h")]
+    Day,
+    /// One week.
+    #[serde(rename = "7d")]
+    Week,
+}
+
+/// A time series.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Series {
+    /// The length of a step in seconds.
+    pub step_s: u64,
+    /// Oldest first. The last step is incomplete.
+    pub steps: Vec<Step>,
+}
+
+/// One step of a time series.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Step {
+    /// The start of the step.
+    #[schema(format = DateTime)]
+    pub at: String,
+    /// The events in it.
+    #[serde(flatten)]
+    pub counts: Counts,
+}

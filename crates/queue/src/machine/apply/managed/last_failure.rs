@@ -1,0 +1,67 @@
+//! Records each queue's latest failure, from feature level 4, so that all nodes report the same status.
+
+use std::sync::Arc;
+
+use trellis_types::{JobId, limits};
+
+use crate::{
+    Key, TubeId,
+    machine::Machine,
+    managed::{AttemptOutcome, FailureRecord},
+};
+
+pub(super) const TIMED_OUT: &str = "the delivery timed out";
+pub(super) const DISCONNECTED: &str = "the worker disconnected";
+
+impl Machine {
+    /// Records the end of a delivery if it is a failure.
+    pub(super) fn record_failure(
+        &mut self,
+        tube: TubeId,
+        job: JobId,
+        outcome: AttemptOutcome,
+        error: &str,
+    ) {
+        let error = match outcome {
+            _ if !self.at_level_4() => return,
+            AttemptOutcome::Failed | AttemptOutcome::Rejected => error,
+            // A webhook releases its message with an error during an outage of the receiver.
+            AttemptOutcome::Released if !error.is_empty() => error,
+            AttemptOutcome::TimedOut => TIMED_OUT,
+            AttemptOutcome::Disconnected => DISCONNECTED,
+            _ => return,
+        };
+        let error = error.get(..error.floor_char_boundary(limits::ERROR_BYTES_MAX));
+        let at = self.meta.now;
+        self.mark_dirty(Key::Counters(tube));
+        let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) else {
+            return;
+        };
+        let done = counters.totals.done;
+        let previous = counters.last_failure.as_ref();
+        let previous = previous.filter(|failure| failure.done == done);
+        counters.last_failure = Some(Arc::new(FailureRecord {
+            job,
+            at,
+            error: error.unwrap_or_default().to_owned(),
+            is_rejection: outcome == AttemptOutcome::Rejected,
+            done,
+            streak: previous.map_or(1, |failure| failure.streak.saturating_add(1)),
+        }));
+    }
+
+    /// Stops attributing the latest failures to the queue's consumer, which has changed.
+    pub(super) fn reset_failure_streak(&mut self, tube: TubeId) {
+        let has_failed = self
+            .managed(tube)
+            .is_some_and(|managed| managed.counters.last_failure.is_some());
+        if !has_failed {
+            return;
+        }
+        self.mark_dirty(Key::Counters(tube));
+        let managed = self.managed_mut(tube);
+        if let Some(failure) = managed.and_then(|managed| managed.counters.last_failure.as_mut()) {
+            Arc::make_mut(failure).streak = 0;
+        }
+    }
+}

@@ -1,0 +1,169 @@
+use std::sync::Arc;
+
+use trellis_queue::managed::{Policy, Totals};
+use trellis_types::{JobId, Seconds};
+
+use super::*;
+
+const NOW: Timestamp = Timestamp(10_000_000);
+
+fn ago(seconds: u64) -> Timestamp {
+    NOW.before_ms(seconds * 1_000)
+}
+
+fn empty_queue() -> QueueActivity {
+    QueueActivity {
+        queue: QueueView {
+            name: TubeName::default_tube(),
+            managed: Some(ManagedView {
+                version: 1,
+                policy: Policy::default(),
+                annotations: Default::default(),
+                totals: Totals::default(),
+                last_failure: None,
+                operations_today: 0,
+                dead_letter_sources: 0,
+                deleting: false,
+            }),
+            ready: 0,
+            delayed: 0,
+            in_flight: 0,
+            buried: 0,
+            bytes: 0,
+            oldest: None,
+            waiting: 0,
+            paused: None,
+        },
+        blocker: None,
+        send_error: None,
+        last_reserved: NOW,
+        last_progress: NOW,
+        timeout: Seconds(30),
+        recent: Totals::default(),
+        ready_dead_letters: 0,
+    }
+}
+
+/// Returns a queue whose deliveries ended as in `outcomes`: `+` for an acknowledgement and `-` for a failure.
+fn after(outcomes: &str) -> QueueActivity {
+    let mut activity = empty_queue();
+    let managed = activity.queue.managed.as_mut().unwrap();
+    let mut streak = 0;
+    for outcome in outcomes.chars() {
+        if outcome == '+' {
+            (managed.totals.done, streak) = (managed.totals.done + 1, 0);
+            continue;
+        }
+        (managed.totals.failed, streak) = (managed.totals.failed + 1, streak + 1);
+        managed.last_failure = Some(Arc::new(FailureRecord {
+            job: JobId(1),
+            at: NOW,
+            error: "HTTP 502: <html>\n<title>Bad Gateway</title>".to_owned(),
+            is_rejection: false,
+            done: managed.totals.done,
+            streak,
+        }));
+    }
+    activity.recent = managed.totals;
+    activity
+}
+
+fn status_of(activity: &QueueActivity) -> QueueStatus {
+    let webhook = WebhookState {
+        outgoing: OutgoingMode::On,
+        error: None,
+    };
+    status(activity, &webhook, NOW)
+}
+
+#[test]
+fn a_queue_is_failing_until_it_recovers() {
+    for (outcomes, is_failing) in [
+        ("--", false),
+        ("---", true),
+        ("-+-+-+", true),
+        ("++-++-++-", false),
+        ("++++++++++-----", true),
+        ("----------++++", true),
+        ("----------+++++", false),
+    ] {
+        let status = status_of(&after(outcomes));
+        assert_eq!(
+            status.code == QueueCondition::Failing,
+            is_failing,
+            "{outcomes}"
+        );
+        assert_eq!(status.needs_attention, is_failing);
+        assert_eq!(
+            status
+                .detail
+                .ends_with("Latest error: HTTP 502: Bad Gateway."),
+            is_failing
+        );
+    }
+}
+
+#[test]
+fn no_other_status_hides_a_loss() {
+    let mut activity = after("-");
+    activity.recent.dropped = 1;
+    assert_eq!(status_of(&activity).code, QueueCondition::Dropping);
+    activity.queue.paused = Some(86_399);
+    let expected = "Delivery is paused for another 23 h 59 min. The queue recently dropped 1 message that failed.";
+    assert_eq!(
+        status_of(&activity),
+        new_status(QueueCondition::Paused, true, expected)
+    );
+
+    let mut activity = empty_queue();
+    activity.recent.expired = 2;
+    assert_eq!(status_of(&activity).code, QueueCondition::Dropping);
+    activity.queue.managed.as_mut().unwrap().dead_letter_sources = 1;
+    assert_eq!(status_of(&activity).code, QueueCondition::Idle);
+}
+
+#[test]
+fn a_queue_is_stalled_only_beyond_its_timeout() {
+    let mut stuck = empty_queue();
+    (stuck.queue.ready, stuck.queue.in_flight) = (19, 1);
+    (stuck.queue.oldest, stuck.last_reserved, stuck.last_progress) =
+        (Some(ago(35)), ago(35), ago(35));
+    let changed = |change: fn(&mut QueueActivity)| {
+        let mut activity = stuck.clone();
+        change(&mut activity);
+        let status = status_of(&activity);
+        assert_ne!(status.detail, "Messages are being delivered.");
+        status.code
+    };
+    assert_eq!(changed(|_| {}), QueueCondition::Stalled);
+    assert_eq!(
+        changed(|tube| tube.queue.managed = None),
+        QueueCondition::Stalled
+    );
+    assert_eq!(
+        changed(|queue| queue.blocker = Some(DeliveryBlocker::Concurrency(1))),
+        QueueCondition::Stalled
+    );
+    assert_eq!(
+        changed(|queue| queue.timeout = Seconds(600)),
+        QueueCondition::Active
+    );
+    assert_eq!(
+        changed(|queue| queue.last_progress = ago(5)),
+        QueueCondition::Active
+    );
+    assert_eq!(
+        changed(|queue| queue.queue.oldest = Some(ago(5))),
+        QueueCondition::Active
+    );
+}
+
+#[test]
+fn a_receiver_error_ends_with_a_success_or_with_time() {
+    assert!(receiver_error(&after("+-").queue, NOW).is_some());
+    assert_eq!(receiver_error(&after("-+").queue, NOW), None);
+    let (mut queue, later) = (after("-").queue, NOW.after(Seconds(3_600)));
+    assert_eq!(receiver_error(&queue, later), None);
+    queue.delayed = 1;
+    assert!(receiver_error(&queue, later).is_some());
+}
