@@ -463,6 +463,7 @@ mod tests {
                 messages: vec![("sent", 12)],
             }],
             statuses: vec![("paused".into(), 14)],
+            needing_attention: vec![("mail".to_owned(), "failing".to_owned())],
         }));
         let mut text = String::new();
         encode_registry(&mut text, &registry).expect("writing to a string cannot fail");
@@ -483,6 +484,7 @@ mod tests {
             "trellis_client_errors_total{reply=\"NOT_FOUND\"} 10",
             "trellis_queue_messages_total{queue=\"mail\",event=\"sent\"} 12",
             "trellis_queues{status=\"paused\"} 14",
+            "trellis_queue_status{queue=\"mail\",status=\"failing\"} 1",
             "trellis_cluster_info{cluster=\"c0\"} 1",
             "trellis_tls_certificate_end_seconds{port=\"peers\"} 11",
             "trellis_tls_reload_failed{port=\"peers\"} 1",
