@@ -44,6 +44,8 @@ pub struct Metrics {
     pub deliveries_excused: u64,
     /// The number of queues and plain tubes in each status.
     pub statuses: Vec<(String, u64)>,
+    /// The name and status of queues and plain tubes that need attention. Their number is limited.
+    pub needing_attention: Vec<(String, String)>,
 }
 
 /// The counters of one queue since it was created.
@@ -79,7 +81,7 @@ pub struct TubeMetrics {
     pub waiting: u64,
     /// Whether it is paused.
     pub paused: bool,
-    /// The age of its next ready job in seconds; `None` if it has none.
+    /// The longest wait of its ready jobs in seconds; `None` if it has none.
     pub ready_age: Option<u64>,
 }
 
@@ -310,6 +312,14 @@ impl Metrics {
                 .encode_family(&[("status", status.as_str())])?
                 .encode_gauge(&to_gauge(*count))?;
         }
+        let help = "Status of a queue or plain tube that needs attention; reported for up to 100 in each status";
+        let mut queues =
+            encoder.encode_descriptor("queue_status", help, None, MetricType::Gauge)?;
+        for (queue, status) in &self.needing_attention {
+            queues
+                .encode_family(&[("queue", queue.as_str()), ("status", status.as_str())])?
+                .encode_gauge(&1_i64)?;
+        }
         Ok(())
     }
 
@@ -355,7 +365,7 @@ impl Metrics {
             ),
             (
                 "tube_ready_age_seconds",
-                "Age of the next ready job in a tube; reported for a limited number of tubes",
+                "Longest wait of a ready job in a tube; reported for a limited number of tubes",
                 |tube| tube.ready_age,
             ),
         ];
@@ -453,6 +463,7 @@ mod tests {
                 messages: vec![("sent", 12)],
             }],
             statuses: vec![("paused".into(), 14)],
+            needing_attention: vec![("mail".to_owned(), "failing".to_owned())],
         }));
         let mut text = String::new();
         encode_registry(&mut text, &registry).expect("writing to a string cannot fail");
@@ -473,6 +484,7 @@ mod tests {
             "trellis_client_errors_total{reply=\"NOT_FOUND\"} 10",
             "trellis_queue_messages_total{queue=\"mail\",event=\"sent\"} 12",
             "trellis_queues{status=\"paused\"} 14",
+            "trellis_queue_status{queue=\"mail\",status=\"failing\"} 1",
             "trellis_cluster_info{cluster=\"c0\"} 1",
             "trellis_tls_certificate_end_seconds{port=\"peers\"} 11",
             "trellis_tls_reload_failed{port=\"peers\"} 1",
