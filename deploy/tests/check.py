@@ -23,6 +23,7 @@ KUSTOMIZE = DEPLOY / "kustomize/trellis.yaml"
 OLDEST = 28  # 1.28, as kubeVersion in Chart.yaml
 SIDECAR = DEPLOY / "examples/proxy-sidecar.yaml"
 OLDEST_WITH_SIDECARS = 29
+RCLONE = yaml.safe_load((DEPLOY / "examples/backup-rclone.yaml").read_text())["backup"]
 
 EVERYTHING = {
     "replicas": 5,
@@ -33,7 +34,9 @@ EVERYTHING = {
     "api": {"enabled": True},
     "loadBalancer": {"enabled": True, "sourceRanges": ["10.0.0.0/8"], "annotations": {"a/b": "c"}},
     "networkPolicy": {"clients": [{"podSelector": {"matchLabels": {"queue": "yes"}}}]},
-    "backup": {"claim": "backups", "schedule": "0 3 * * *", "tokenSecret": "trellis-backup"},
+    "backup": {"claim": "backups", "schedule": "0 3 * * *", "tokenSecret": "trellis-backup", "directory": "a", **RCLONE,
+               "serviceAccountName": "backups", "volumes": [{"name": "cache", "emptyDir": {}}]},
+    "jobResources": {"limits": {"cpu": 1}},
     "monitoring": {part: {"enabled": True, "labels": {"release": "prometheus"}} for part in ("serviceMonitor", "rules", "dashboard")},
     "tls": {"peers": "required", "clients": True, "issuer": {"name": "trellis-ca"}}, "accessSecret": "trellis-access",
     "groups": ["trellis-b"], "serviceAnnotations": {"a/b": "c"}, "podAnnotations": {"a/b": "c"}, "podLabels": {"a/b": "c"}, "nodeSelector": {"disk": "ssd"},
@@ -71,7 +74,7 @@ def validate(manifest, versions):
 def check_chart():
     run(HELM, "lint", "--strict", CHART)
     versions = versions_from(OLDEST)
-    restoring = {**EVERYTHING, "backup": {"claim": "backups", "restore": "trellis-20261222T030000Z.trellis"}}
+    restoring = {**EVERYTHING, "backup": {**EVERYTHING["backup"], "restore": "trellis-20261222T030000Z.trellis"}}
     recovering = {"recovery": {"pod": "trellis-1", "cluster": "0123456789abcdef"}}
     for values in ({}, {"replicas": 1}, restoring, recovering, EVERYTHING):
         for found in render(values).values():
@@ -148,22 +151,27 @@ def check_kustomize(write):
 
 
 def check_monitoring():
-    rules, dashboard = CHART / "files/rules.yaml", json.loads((CHART / "files/dashboard.json").read_text())
-    run("promtool", "check", "rules", rules)
-    run("promtool", "test", "rules", DEPLOY / "tests/rules.yaml")
+    dashboard = json.loads((CHART / "files/dashboard.json").read_text())
+    runbooks = "https://docs.example/runbooks/"
+    rules = render({**EVERYTHING, "monitoring": {"rules": {"enabled": True, "runbookBaseUrl": runbooks}}})["PrometheusRule/trellis"]["spec"]
+    with tempfile.TemporaryDirectory() as directory:
+        rendered = Path(directory, "rendered.yaml")
+        rendered.write_text(yaml.safe_dump(rules))
+        run("promtool", "check", "rules", CHART / "files/rules.yaml", rendered)
+        run("promtool", "test", "rules", DEPLOY / "tests/rules.yaml", shutil.copy(DEPLOY / "tests/release_rules.yaml", directory))
     asked = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", [])]
     for expression in asked:
         rule = {"groups": [{"name": "panel", "rules": [{"record": "panel", "expr": expression.replace("$__rate_interval", "5m")}]}]}
         run("promtool", "check", "rules", "/dev/stdin", stdin=json.dumps(rule))
     described = (DEPLOY.parent / "docs/reference/metrics.md").read_text()
-    for metric in sorted(set(re.findall(r"\btrellis_\w+", rules.read_text() + " ".join(asked)))):
+    for metric in sorted(set(re.findall(r"\btrellis_\w+", json.dumps(rules).replace("\\n", " ") + " ".join(asked)))):
         if f"`{re.sub('_(total|bucket)$', '', metric)}`" not in described:
             problem(f"the metric {metric} is asked for, and docs/reference/metrics.md does not know it")
-    for group in yaml.safe_load(rules.read_text())["groups"]:
+    for group in rules["groups"]:
         for rule in group["rules"]:
-            page = rule["annotations"]["runbook_url"]
-            if not (DEPLOY.parent / page).exists():
-                problem(f"{rule['alert']} has no page {page}")
+            page = DEPLOY.parent / "docs/runbooks" / rule["annotations"]["runbook_url"].removeprefix(runbooks)
+            if not page.exists() or rule["alert"] not in page.read_text().partition("\n")[0]:
+                problem(f"{rule['alert']} is not in the title of {page}")
 
 
 def run(*command, stdin=None, cwd=None):

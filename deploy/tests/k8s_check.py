@@ -2,12 +2,14 @@
 """Tests the chart on a real Kubernetes cluster. `make k8s-check` runs it.
 
 It needs kubectl, Helm 3.18 or later, openssl, and three machines that can pull the images. Use a test cluster: the tests
-cordon and drain machines. They create namespaces, and delete them afterwards. Environment variables:
+cordon, taint and drain machines. They create namespaces, and delete them afterwards. Environment variables:
 
   IMAGE         the image to test, such as registry.example/trellis:0.3.0
   OLD_IMAGE     the previous release's image; needed for the upgrades from it
   CLIENT_IMAGE  an image with python3
   TEST_IMAGE    an image with sh, nc and wget
+  RCLONE_IMAGE  an image with rclone, sh, sort and tail
+  S3_IMAGE      an image with SeaweedFS's weed
   CLIENTS       the number of producers on each queue (2); there are twice as many workers
   STORIES       the names of the tests to run, instead of all
   POWER_OFF     a command that switches off the machine {node}, or number {n}; needed for power_cut and proxy_sidecar
@@ -25,10 +27,10 @@ import sys
 import time
 from collections.abc import Callable
 
-from k8s import changes, disasters, failures, installations, previous, sidecar
+from k8s import changes, disasters, failures, installations, previous, shards, sidecar
 from k8s.clients import Load, report_loads, start_loads
 from k8s.commands import CheckError
-from k8s.release import Release, namespace
+from k8s.release import Release, machines, namespace
 
 Test = Callable[[Release], None]
 
@@ -54,13 +56,18 @@ UNDER_LOAD: dict[Test, float | None] = {
 }
 STANDALONE: list[Test] = [
     installations.two_machines,
+    installations.tainted_machine,
     installations.api_locked,
     installations.subchart,
     installations.kustomized,
     sidecar.proxy_sidecar,
     disasters.restore,
     disasters.restore_from_outside,
+    disasters.restore_from_bucket,
+    disasters.stuck_backup,
     disasters.recovery,
+    shards.shared_claim,
+    shards.site_lost,
     previous.from_previous_release,
     previous.from_two_machines,
 ]
@@ -116,6 +123,8 @@ def selected_tests() -> list[Test]:
     for test in map(known.__getitem__, names):
         if test in NEEDS and not os.environ.get(NEEDS[test]):
             print(f"{test.__name__}: SKIPPED, because {NEEDS[test]} is not set")
+        elif test is installations.tainted_machine and len(machines()) < 4:
+            print(f"{test.__name__}: SKIPPED, because it needs four machines")
         else:
             tests.append(test)
     return tests

@@ -20,9 +20,9 @@ class RefusedError(Exception):
     """The chart refuses the values."""
 
 
-def render(values: Json, release: str = "trellis") -> dict[str, Json]:
+def render(values: Json, release: str = "trellis", chart: Path = CHART) -> dict[str, Json]:
     """Returns the manifests by KIND/NAME."""
-    command = [str(HELM), "template", release, str(CHART), "--namespace=jobs", "--values=-"]
+    command = [str(HELM), "template", release, str(chart), "--namespace=jobs", "--values=-"]
     done = subprocess.run(command, input=json.dumps(values), text=True, capture_output=True, timeout=60, check=False)
     if done.returncode:
         raise RefusedError(done.stderr.strip())

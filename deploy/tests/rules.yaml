@@ -201,3 +201,77 @@ tests:
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 26h30m, exp_samples: []}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 27h30m, exp_samples: [{labels: '{alertname="TrellisBackupStale"}', value: 1}]}
+
+  - name: a shard is unreachable during an election, and then lost
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x30}
+      - {series: 'trellis_unreachable_groups{job="q", instance="a"}', values: 0x4 1 0x4 1x19}
+      - {series: 'trellis_unreachable_groups{job="q", instance="b"}', values: 0x10 1x19}
+    alert_rule_test:
+      - {alertname: TrellisShardUnreachable, eval_time: 5m30s, exp_alerts: []}
+      - alertname: TrellisShardUnreachable
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: q, severity: critical}
+            exp_annotations:
+              summary: q cannot reach 1 of the other shards; requests for their queues are failing
+              runbook_url: docs/runbooks/TrellisShardUnreachable.md
+
+  - name: one node notices a split brain
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x30}
+      - {series: 'trellis_cluster_forked{job="q", instance="a"}', values: 0x30}
+      - {series: 'trellis_cluster_forked{job="q", instance="b"}', values: 0x9 1x20}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: [{labels: '{alertname="TrellisSplitBrain"}', value: 1}]}
+
+  - name: memory alerts at the first sample above 80%, before puts are refused
+    interval: 15s
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x30}
+      - {series: 'trellis_memory_used_bytes{job="q", instance="a"}', values: 0+50x20}
+      - {series: 'trellis_memory_allowed_bytes{job="q", instance="a"}', values: 1000x20}
+      - {series: 'trellis_puts_refused{job="q", instance="a"}', values: 0x19 1}
+      # This node does not know the limit yet.
+      - {series: 'trellis_memory_used_bytes{job="q", instance="b"}', values: 1x20}
+      - {series: 'trellis_memory_allowed_bytes{job="q", instance="b"}', values: 0x20}
+    alert_rule_test:
+      - {alertname: TrellisMemoryFilling, eval_time: 4m, exp_alerts: []}
+      - alertname: TrellisMemoryFilling
+        eval_time: 4m15s
+        exp_alerts:
+          - exp_labels: {job: q, severity: warning}
+            exp_annotations:
+              summary: q uses 85% of its memory for jobs, and rejects new ones at 100%
+              runbook_url: docs/runbooks/TrellisMemoryFilling.md
+
+  - name: each troubled queue has one alert with its name, and brief trouble has none
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="invoices", status="dropping"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="b", queue="invoices", status="dropping"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="emails", status="failing"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="brief", status="failing"}', values: 1x5 stale}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="video", status="stalled"}', values: 1x9 stale}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="video", status="no_workers"}', values: _x10 1x20}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="reports", status="paused"}', values: 1x30}
+    alert_rule_test:
+      - alertname: TrellisQueueDropping
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: q, queue: invoices, severity: warning}
+            exp_annotations:
+              summary: Queue invoices in q is dropping messages
+              runbook_url: docs/runbooks/TrellisQueueDropping.md
+    promql_expr_test:
+      - {expr: 'count by (queue) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{queue="invoices"}', value: 1}]}
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="TrellisQueueDropping", queue="invoices"}', value: 1}
+          - {labels: '{alertname="TrellisQueueFailing", queue="emails"}', value: 1}
+          - {labels: '{alertname="TrellisQueueStalled", queue="video"}', value: 1}

@@ -2,14 +2,18 @@
 
 import json
 import re
+import shutil
+import tempfile
 import unittest
+from pathlib import Path
 
 import yaml
 
 from rendering import CHART, DEPLOY, Json, RefusedError, render
 
 SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"secret": "tls", "clients": True}}
-BACKUPS: Json = {"backup": {"claim": "backups", "schedule": "@daily", "restore": "latest"}}
+BACKUPS: Json = {"accessSecret": "access", "backup": {"claim": "backups", "schedule": "@daily", "tokenSecret": "t", "restore": "latest"}}
+TRANSFERS: Json = {"upload": {"image": "up"}, "download": {"image": "down"}}
 
 # The values of chart 0.1.0. `helm upgrade --reuse-values` from it supplies no others.
 FIRST_VALUES = {
@@ -18,6 +22,7 @@ FIRST_VALUES = {
     "tolerations affinity priorityClassName env volumes volumeMounts",
     "loadBalancer": "enabled annotations sourceRanges externalTrafficPolicy",
     "tls": "peers clients secret issuer",
+    "backup": "claim schedule keep tokenSecret restore",
 }
 
 
@@ -38,6 +43,19 @@ def pods(manifests: dict[str, Json]) -> list[Json]:
     specs = [manifest.get("spec", {}) for manifest in manifests.values()]
     specs += [spec["jobTemplate"]["spec"] for spec in specs if "jobTemplate" in spec]
     return [manifests["Pod/trellis-test"], *(spec["template"] for spec in specs if "template" in spec)]
+
+
+def containers(pod: Json) -> list[Json]:
+    return [*pod["spec"].get("initContainers", []), *pod["spec"]["containers"]]
+
+
+def with_backup(**values: object) -> Json:
+    return {**BACKUPS, "backup": BACKUPS["backup"] | values}
+
+
+def backup_pod(manifests: dict[str, Json]) -> Json:
+    pod: Json = manifests["CronJob/trellis-backup"]["spec"]["jobTemplate"]["spec"]["template"]
+    return pod
 
 
 class Settings(unittest.TestCase):
@@ -75,7 +93,7 @@ class Settings(unittest.TestCase):
         defaults = yaml.safe_load((CHART / "values.yaml").read_text())
         values: Json = {**SECURED, **BACKUPS, "loadBalancer": {"enabled": True}}
         without = values | dict.fromkeys(defaults.keys() - FIRST_VALUES[""].split())
-        for key in ("loadBalancer", "tls"):
+        for key in ("loadBalancer", "tls", "backup"):
             without[key] = values[key] | dict.fromkeys(defaults[key].keys() - FIRST_VALUES[key].split())
         self.assertEqual(render(without), render(values))
 
@@ -116,7 +134,91 @@ class Security(unittest.TestCase):
                 render(values)
 
 
+class Backups(unittest.TestCase):
+    def test_jobs_that_block_others_have_a_deadline(self) -> None:
+        manifests = render(with_backup(deadlineSeconds=600))
+        self.assertEqual(manifests["CronJob/trellis-backup"]["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"], 600)
+        for hook in ("upgrade", "rollback"):
+            self.assertIn("activeDeadlineSeconds", manifests[f"Job/trellis-{hook}-check"]["spec"])
+
+    def test_what_cannot_work_is_refused(self) -> None:
+        refused: list[tuple[Json, str]] = [
+            (with_backup(tokenSecret=""), "needs backup.tokenSecret"),
+            ({**BACKUPS, "accessSecret": ""}, "needs accessSecret"),
+            (with_backup(claim="", restore=""), "schedule needs backup.claim or"),
+            (with_backup(claim="", schedule=""), "restore needs backup.claim or"),
+            (with_backup(schedule="@nightly"), "schedule"),
+            (with_backup(schedule="0 3 30 2 *"), "never runs"),
+            (with_backup(schedule="0 3 31 APR,6 *"), "never runs"),
+            (with_backup(directory="../other"), "directory"),
+            (with_backup(directory="group-1"), "directory"),
+            (with_backup(upload={"args": ["copy"]}), "image"),
+            ({**BACKUPS, "groups": ["trellis-b"]}, "latest could take the backups of another shard"),
+            ({**with_backup(restore="", **TRANSFERS), "groups": ["trellis-b"]}, "upload could take the backups of another shard"),
+        ]
+        for values, reason in refused:
+            with self.subTest(values), self.assertRaisesRegex(RefusedError, reason):
+                render(values)
+
+    def test_rare_dates_are_accepted(self) -> None:
+        for schedule in ("0 3 30,31 4 *", "0 3 31 2,12 *", "0 3 30 2 MON"):
+            render(with_backup(schedule=schedule))
+
+    def test_every_container_sees_the_same_directory(self) -> None:
+        for directory, expected in (("", None), (".", None), ("shard-1", "shard-1")):
+            found = [container for pod in pods(render(with_backup(directory=directory, **TRANSFERS))) for container in containers(pod)]
+            mounts = [mount for container in found for mount in container.get("volumeMounts", []) if mount["mountPath"] == "/backups"]
+            self.assertEqual([mount.get("subPath") for mount in mounts], [expected] * 7)
+
+    def test_transfers_run_in_order_and_need_no_claim(self) -> None:
+        manifests = render(with_backup(claim="", serviceAccountName="cloud", volumes=[{"name": "key", "emptyDir": {}}], **TRANSFERS))
+        node, hook = (manifests[name]["spec"]["template"] for name in ("StatefulSet/trellis", "Job/trellis-upgrade-check"))
+        for pod, first in ((backup_pod(manifests), ["backup"]), (node, ["download", "restore"]), (hook, ["download"])):
+            self.assertEqual([container["name"] for container in pod["spec"]["initContainers"]], first)
+            self.assertEqual(pod["spec"]["serviceAccountName"], "cloud")
+            self.assertEqual(pod["spec"]["volumes"][-2:], [{"name": "trellis-backups", "emptyDir": {}}, {"name": "key", "emptyDir": {}}])
+        self.assertEqual(variables(containers(node)[0]), {"BACKUP_PREFIX": "jobs/trellis", "BACKUP_RESTORE": "latest"})
+
+    def test_the_prefix_can_be_replaced(self) -> None:
+        env = [{"name": "BACKUP_PREFIX", "value": "other"}]
+        self.assertEqual(containers(backup_pod(render(with_backup(upload={"image": "up", "env": env}))))[1]["env"], env)
+
+    def test_a_failed_upload_saves_no_further_backup_on_the_claim(self) -> None:
+        self.assertEqual(backup_pod(render(with_backup(**TRANSFERS)))["spec"]["restartPolicy"], "OnFailure")
+
+    def test_backup_values_restart_no_node(self) -> None:
+        values = with_backup(restore="", directory="a", serviceAccountName="cloud", volumes=[{"name": "key"}], **TRANSFERS)
+        self.assertEqual(server_pod(values), server_pod({"accessSecret": "access"}))
+
+    def test_backups_use_tls_only_if_the_admin_port_offers_it(self) -> None:
+        for mode, scheme in (("both", "https"), ("off", "http")):
+            [container] = containers(backup_pod(render({**BACKUPS, **SECURED, "config": {"admin_tls": mode}})))
+            self.assertEqual(variables(container)["TRELLIS_ADDR"], f"{scheme}://trellis-peers.jobs.svc:11302")
+
+
 class Platform(unittest.TestCase):
+    def test_one_alias_keeps_its_selector_and_two_are_refused(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            parent = Path(directory)
+            shutil.copytree(CHART, parent / "charts/trellis")
+            aliases = [{"name": "trellis", "version": "*", "alias": alias, "condition": f"{alias}.enabled"} for alias in ("jobs", "mail")]
+            (parent / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "a", "version": "1.0.0", "dependencies": aliases}))
+            selector = render({"mail": {"enabled": False}}, "shop", parent)["StatefulSet/shop-jobs"]["spec"]["selector"]["matchLabels"]
+            labels = {"name": "trellis", "instance": "shop", "component": "server"}
+            self.assertEqual(selector, {f"app.kubernetes.io/{key}": value for key, value in labels.items()})
+            with self.assertRaisesRegex(RefusedError, "includes the Trellis chart twice"):
+                render({}, "shop", parent)
+
+    def test_job_resources_reach_every_container_outside_the_nodes(self) -> None:
+        for pod in pods(render({**with_backup(**TRANSFERS), "jobResources": {"limits": {"cpu": "500m"}}})):
+            if pod["metadata"]["labels"]["app.kubernetes.io/component"] != "server":
+                for container in containers(pod):
+                    self.assertEqual(container["resources"]["limits"].keys(), {"cpu", "memory"}, container["name"])
+
+    def test_helm_test_puts_no_job_into_a_shard(self) -> None:
+        self.assertIn("put 0", str(render({})["Pod/trellis-test"]))
+        self.assertNotIn("put 0", str(render({"groups": ["trellis-b"]})["Pod/trellis-test"]))
+
     def test_common_values_reach_every_object_and_pod(self) -> None:
         manifests = render({**BACKUPS, "commonLabels": {"team": "a"}, "nodeSelector": {"pool": "b"}, "openshift": True})
         for manifest in manifests.values():

@@ -27,8 +27,9 @@ storage:
   # Use ReadWriteOncePod if the storage driver supports it.
   accessMode: ReadWriteOnce
 
-# A node needs 100 MiB, plus 320 bytes per job (832 in a managed queue) and the data in transit. Do not set a CPU limit: a
-# throttled node is treated as failed.
+# A node sets aside 64 MiB plus a quarter of its memory limit (that quarter is at most 512 MiB), or a fifth of the limit if that is
+# more. The rest holds jobs, at 320 bytes each, or 832 in a managed queue: 1Gi holds 2.3 million jobs or 0.88 million messages
+# (docs/operations/capacity.md). Do not set a CPU limit: a throttled node is treated as failed.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
@@ -119,14 +120,27 @@ upgradeCheck:
 backup:
   # The PersistentVolumeClaim that stores backups. You create it.
   claim: ""
-  # A cron expression in UTC, such as "0 3 * * *". Empty disables scheduled backups.
+  # This release's directory on the claim. Releases that share a claim each need their own. Empty or "." is the top directory.
+  directory: ""
+  # A cron expression in UTC, such as "0 3 * * *". Empty disables scheduled backups. Requires accessSecret, tokenSecret, and claim
+  # or upload.
   schedule: ""
-  # Number of backups to keep.
+  # A backup, including its retries and upload, is stopped after this time, so that the next one can start.
+  deadlineSeconds: 14400
+  # Number of backups to keep on the claim.
   keep: 7
   # A Secret whose `token` has the `backup` permission.
   tokenSecret: ""
   # "latest" or a file name. While it is set, only the first node runs, and restores this backup if its volume is empty.
   restore: ""
+  # Containers that copy /backups to object storage after each backup, and fetch into it before a restore. Each takes the fields of
+  # a Kubernetes container, and is enabled by `image`. See deploy/examples/backup-rclone.yaml.
+  upload: {}
+  download: {}
+  # Additional volumes for those containers.
+  volumes: []
+  # An existing ServiceAccount for the pods that save and download backups, for example with a cloud identity.
+  serviceAccountName: ""
 
 # Starts a new cluster from one node after a majority of the volumes was lost. See docs/operations/kubernetes-recovery.md.
 recovery:
@@ -135,13 +149,17 @@ recovery:
   # The ID of the cluster to give up, from `trellis status`.
   cluster: ""
 
-# Other releases in this namespace that form one sharded queue with this one (docs/operations/kubernetes.md, "Several groups").
+# Other releases in this namespace that form one sharded queue with this one (docs/operations/kubernetes.md, "Several shards").
 groups: []
 
 monitoring:
   # These two need the Prometheus Operator.
   serviceMonitor: {enabled: false, interval: 15s, labels: {}}
-  rules: {enabled: false, labels: {}}
+  rules:
+    enabled: false
+    labels: {}
+    # The URL at which you publish the files of docs/runbooks. Without it, alerts give a path in the source tree.
+    runbookBaseUrl: ""
   # A ConfigMap that Grafana's sidecar finds by its label.
   dashboard: {enabled: false, labels: {grafana_dashboard: "1"}}
 
@@ -158,6 +176,8 @@ securityContext: {}
 commonLabels: {}
 # Annotations for the pods of Jobs and tests, for example to disable sidecar injection.
 jobAnnotations: {}
+# Merged into the resources of the containers of Jobs and tests, for example {limits: {cpu: 500m}} for a ResourceQuota.
+jobResources: {}
 
 # These apply to all pods.
 nodeSelector: {}

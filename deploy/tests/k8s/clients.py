@@ -40,8 +40,8 @@ class Client:
         words = ("exec", "--stdin", "client", "--", "python3", "/scripts/probe.py", action)
         return json.loads(self.release.kubectl(*words, stdin=json.dumps(arguments)))
 
-    def put_jobs(self) -> None:
-        self.jobs |= self.call("put", host=self.host, count=50)
+    def put_jobs(self, tube: str = "default") -> None:
+        self.jobs |= self.call("put", host=self.host, tube=tube, count=50)
 
     def expect_jobs(self) -> None:
         missing = self.call("missing", host=self.host, jobs=self.jobs)

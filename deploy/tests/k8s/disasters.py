@@ -7,15 +7,22 @@ from collections.abc import Iterator
 from .clients import Client
 from .commands import expect, run_binary, wait
 from .credentials import create_token
+from .object_storage import rclone_flags, start_server
 from .release import Release
+
+BACKUPS = "accessSecret=access,backup.tokenSecret=token,backup.schedule=@yearly"
+
+
+def create_claim(release: Release) -> None:
+    release.create(
+        "PersistentVolumeClaim", "backups", spec={"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    )
 
 
 def install_with_backups(release: Release) -> Client:
     create_token(release)
-    release.create(
-        "PersistentVolumeClaim", "backups", spec={"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    )
-    release.install("accessSecret=access,backup.tokenSecret=token,backup.claim=backups,backup.schedule=@yearly")
+    create_claim(release)
+    release.install(BACKUPS, "backup.claim=backups")
     client = Client(release)
     release.wait_healthy()
     client.put_jobs()
@@ -23,7 +30,7 @@ def install_with_backups(release: Release) -> Client:
 
 
 def back_up(release: Release, job: str) -> None:
-    release.kubectl("create", "job", job, "--from=cronjob/trellis-backup")
+    release.kubectl("create", "job", job, f"--from=cronjob/{release.name}-backup")
     release.kubectl("wait", f"job/{job}", "--for=condition=complete", "--timeout=180s")
 
 
@@ -36,8 +43,8 @@ def backup_tools(release: Release) -> Iterator[str]:
 
 
 def delete_nodes(release: Release) -> None:
-    release.kubectl("delete", "statefulset/trellis")
-    release.kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=trellis", "--timeout=90s")
+    release.kubectl("delete", f"statefulset/{release.name}")
+    release.kubectl("delete", "pvc", f"--selector=app.kubernetes.io/instance={release.name}", "--timeout=90s")
 
 
 def delete_volumes(release: Release, *pods: str) -> None:
@@ -45,13 +52,13 @@ def delete_volumes(release: Release, *pods: str) -> None:
     release.kubectl("delete", "pods", *pods, "--now")
 
 
-def restore_from(release: Release, name: str) -> int:
+def restore_from(release: Release, name: str, count: int = 3) -> int:
     """Returns the revision in which backup.restore was set."""
     release.upgrade(f"backup.restore={name}")
     revision = release.revision()
-    release.kubectl("wait", "job/trellis-restore", "--for=condition=complete", "--timeout=300s")
+    release.kubectl("wait", f"job/{release.name}-restore", "--for=condition=complete", "--timeout=300s")
     release.upgrade("backup.restore=")
-    release.wait_rollout()
+    release.wait_rollout(count)
     return revision
 
 
@@ -86,6 +93,54 @@ def restore_from_outside(release: Release) -> None:
     delete_nodes(release)
     restore_from(release, "outside.trellis")
     client.expect_jobs()
+
+
+def restore_from_bucket(release: Release) -> None:
+    """An upload fails until its credentials are corrected. After the claim is lost too, a wrong name is refused."""
+    storage = start_server(release)
+    release.create("Secret", "trellis-storage", stringData=storage | {"RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY": "wrong"})
+    create_token(release)
+    create_claim(release)
+    release.install(BACKUPS, "replicas=1,backup.claim=backups,backup.directory=own", flags=rclone_flags())
+    client = Client(release)
+    release.wait_healthy(1)
+    client.put_jobs()
+    release.kubectl("create", "job", "first", "--from=cronjob/trellis-backup")
+
+    def upload_was_retried() -> tuple[bool, object]:
+        pods = json.loads(release.kubectl("get", "pods", "--selector=job-name=first", "--output=json"))["items"]
+        states = [state for pod in pods for state in pod["status"].get("containerStatuses", [])]
+        return any(state["restartCount"] for state in states), states
+
+    wait("the upload to fail", upload_was_retried)
+    release.kubectl("patch", "secret/trellis-storage", f"--patch={json.dumps({'stringData': storage})}")
+    release.kubectl("wait", "job/first", "--for=condition=complete", "--timeout=300s")
+    release.kubectl("delete", "job/first", "--cascade=foreground")
+    release.kubectl("delete", "pvc/backups", "--timeout=90s")
+    create_claim(release)
+    delete_nodes(release)
+    release.expect_refused_upgrade("backup.restore=trellis-20000101T000000Z.trellis", "trellis-20000101T000000Z.trellis")
+    restore_from(release, "latest", count=1)
+    client.expect_jobs()
+
+
+def stuck_backup(release: Release) -> None:
+    """A backup whose pod cannot start ends at its deadline, and the schedule continues once the mistake is corrected."""
+    create_token(release)
+    create_claim(release)
+    release.install(
+        "replicas=1,accessSecret=access,backup.claim=backups,backup.schedule=* * * * *",
+        "backup.tokenSecret=misspelt,backup.deadlineSeconds=45",
+    )
+    release.wait_healthy(1)
+
+    def status(field: str) -> tuple[bool, object]:
+        found = json.loads(release.kubectl("get", "cronjob/trellis-backup", "--output=json"))["status"]
+        return field in found, found
+
+    wait("a backup to start", lambda: status("active"))
+    release.upgrade("backup.tokenSecret=token")
+    wait("a backup to succeed", lambda: status("lastSuccessfulTime"))
 
 
 def recovery(release: Release) -> None:

@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 from .clients import Client
-from .commands import expect, wait
+from .commands import expect, run, wait
 from .credentials import create_certificates, create_token
 from .release import CHART, DEPLOY, Release, machines, only_on
 
@@ -29,6 +29,28 @@ def two_machines(release: Release) -> None:
     wait("all pods to stop", lambda: (not (pods := release.pods()), list(pods)), seconds=60)
     release.install(only_on(hosts), "spread.machines=ScheduleAnyway")
     release.wait_healthy()
+
+
+def tainted_machine(release: Release) -> None:
+    """Five pods fit on three machines beside a tainted one. A pod of a cordoned machine waits for it rather than move."""
+    hosts = machines()[:4]
+    tainted = f"--selector=kubernetes.io/hostname={hosts[3]}"
+    run("kubectl", "taint", "nodes", tainted, "trellis-check=:NoSchedule")
+    try:
+        release.install(only_on(hosts), "replicas=5,resources.requests.cpu=100m")
+        release.wait_healthy(5)
+        machine = release.pods()["trellis-4"]["spec"]["nodeName"]
+        run("kubectl", "cordon", machine)
+        try:
+            release.kubectl("delete", "pod", "trellis-4")
+            reason = '{.status.conditions[?(@.type=="PodScheduled")].reason}'
+            release.kubectl("wait", "pod/trellis-4", "--for=create", "--timeout=60s")
+            release.kubectl("wait", "pod/trellis-4", f"--for=jsonpath={reason}=Unschedulable", "--timeout=60s")
+        finally:
+            run("kubectl", "uncordon", machine)
+        release.wait_healthy(5)
+    finally:
+        run("kubectl", "taint", "nodes", tainted, "trellis-check-")
 
 
 def api_locked(release: Release) -> None:
@@ -87,7 +109,7 @@ def subchart(release: Release) -> None:
         )
         Path(parent, "values.yaml").write_text(json.dumps({"trellis": values}))
         release.helm("install", "shop", parent)
-    release.wait_healthy()
+    Release(release.namespace, "shop").wait_healthy()
     expect("DELETED" in release.helm("test", "shop", "--logs"), "helm test printed no log")
     release.kubectl("get", "configmap/shop-extra")
     release.trellis("shop-trellis-0", "health", "--addr=http://[::1]:11302")

@@ -1,10 +1,10 @@
-"""A Helm release in a namespace of its own."""
+"""A Helm release, and the namespace of a test."""
 
 import contextlib
 import json
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -28,10 +28,11 @@ def is_ready(pod: Json) -> bool:
 
 
 class Release:
-    """The release is always named trellis."""
+    """Methods that address the StatefulSet assume that it has the release's name."""
 
-    def __init__(self, namespace: str) -> None:
+    def __init__(self, namespace: str, name: str = "trellis") -> None:
         self.namespace = namespace
+        self.name = name
 
     def kubectl_line(self, *words: object) -> list[object]:
         return ["kubectl", f"--namespace={self.namespace}", *words]
@@ -60,29 +61,30 @@ class Release:
     def trellis(self, pod: str, *words: object) -> str:
         return self.kubectl("exec", pod, "--", "/trellis", *words)
 
-    def install(self, *values: str, chart: Path = CHART) -> None:
+    def install(self, *values: str, chart: Path = CHART, flags: Sequence[str] = ()) -> None:
         test_image = os.environ.get("TEST_IMAGE", "docker.io/library/busybox:1.37")
-        flags = [f"--set={value}" for value in (image_values(), f"testImage={test_image}", *values)]
-        self.helm("install", "trellis", chart, *shlex.split(os.environ.get("VALUES", "")), *flags)
+        settings = [f"--set={value}" for value in (image_values(), f"testImage={test_image}", *values)]
+        self.helm("install", self.name, chart, *shlex.split(os.environ.get("VALUES", "")), *flags, *settings)
 
     def upgrade(self, values: str) -> None:
-        self.helm("upgrade", "trellis", CHART, "--reuse-values", f"--set={values}")
+        self.helm("upgrade", self.name, CHART, "--reuse-values", f"--set={values}")
 
     def expect_refused(self, reason: str, *words: object) -> None:
         """Helm must refuse the command with that reason, and must not change the StatefulSet."""
-        query = ("get", "statefulset/trellis", "--ignore-not-found", "--output=jsonpath={.spec}")
+        query = ("get", f"statefulset/{self.name}", "--ignore-not-found", "--output=jsonpath={.spec}")
         before = self.kubectl(*query)
         expect_refusal(reason, *self.helm_line(*words))
         expect(self.kubectl(*query) == before, f"a refused {words[0]} changed the StatefulSet")
 
     def expect_refused_upgrade(self, values: str, reason: str) -> None:
-        self.expect_refused(reason, "upgrade", "trellis", CHART, "--reuse-values", f"--set={values}")
+        self.expect_refused(reason, "upgrade", self.name, CHART, "--reuse-values", f"--set={values}")
 
     def revision(self) -> int:
-        return int(json.loads(self.helm("status", "trellis", "--output=json"))["version"])
+        return int(json.loads(self.helm("status", self.name, "--output=json"))["version"])
 
     def pods(self) -> dict[str, Json]:
-        return {pod["metadata"]["name"]: pod for pod in json.loads(self.kubectl("get", "pods", SERVERS, "--output=json"))["items"]}
+        listed = self.kubectl("get", "pods", f"{SERVERS},app.kubernetes.io/instance={self.name}", "--output=json")
+        return {pod["metadata"]["name"]: pod for pod in json.loads(listed)["items"]}
 
     def ready(self) -> list[str]:
         return sorted(name for name, pod in self.pods().items() if is_ready(pod))
@@ -118,8 +120,8 @@ class Release:
 
     def wait_rollout(self, count: int = 3) -> None:
         """Also waits for minReadySeconds: a rollout may replace pods that are not yet available all at once."""
-        self.kubectl("rollout", "status", "statefulset/trellis", "--timeout=600s")
-        self.kubectl("wait", "statefulset/trellis", f"--for=jsonpath={{.status.availableReplicas}}={count}", "--timeout=300s")
+        self.kubectl("rollout", "status", f"statefulset/{self.name}", "--timeout=600s")
+        self.kubectl("wait", f"statefulset/{self.name}", f"--for=jsonpath={{.status.availableReplicas}}={count}", "--timeout=300s")
         self.wait_healthy(count)
 
     @contextlib.contextmanager
@@ -140,13 +142,16 @@ class Release:
             self.kill(*pods, "--ignore-not-found")
 
 
+def create_namespace(name: str) -> None:
+    metadata = {"name": name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
+    run("kubectl", "create", "--filename=-", stdin=json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}))
+
+
 @contextlib.contextmanager
 def namespace(name: str) -> Iterator[Release]:
-    release = Release(name)
-    run("kubectl", "create", "namespace", name)
+    create_namespace(name)
     try:
-        run("kubectl", "label", "namespace", name, "pod-security.kubernetes.io/enforce=restricted")
-        yield release
+        yield Release(name)
     finally:
         if os.environ.get("KEEP"):
             print(f"KEEP is set: namespace {name} is not deleted")

@@ -9,10 +9,12 @@ import sys
 from collections.abc import Callable
 
 
-def put(host: str, count: int) -> dict[str, str]:
+def put(host: str, count: int, tube: str = "default") -> dict[str, str]:
     """Returns the bodies of new jobs by their IDs."""
     jobs = {}
     with socket.create_connection((host, 11300), timeout=30) as connection, connection.makefile("rb") as replies:
+        connection.sendall(f"use {tube}\r\n".encode())
+        replies.readline()
         for _ in range(count):
             body = secrets.token_hex(8)
             connection.sendall(f"put 0 0 60 {len(body)}\r\n{body}\r\n".encode())

@@ -1,5 +1,5 @@
 # Alerts for Trellis. Prometheus can also load this file directly (rule_files). Each alert has a runbook in docs/runbooks.
-# The labels `namespace` and `job` identify a cluster.
+# The labels `namespace` and `job` identify a cluster. The chart adds alerts for its own release (templates/_rules.tpl).
 groups:
   - name: trellis
     rules:
@@ -17,6 +17,19 @@ groups:
         annotations:
           summary: Cluster {{ $labels.job }} has no leader; client requests are failing
           runbook_url: docs/runbooks/TrellisNoLeader.md
+      - alert: TrellisShardUnreachable
+        expr: max by (namespace, job) (trellis_unreachable_groups) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.job }} cannot reach {{ $value }} of the other shards; requests for their queues are failing'
+          runbook_url: docs/runbooks/TrellisShardUnreachable.md
+      - alert: TrellisSplitBrain
+        expr: max by (namespace, job) (trellis_cluster_forked) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.job }} and another cluster are serving the same jobs'
+          runbook_url: docs/runbooks/TrellisSplitBrain.md
       - alert: TrellisNoTolerance
         # Uses only the leader's view. The 1 counts the leader itself.
         expr: |
@@ -71,6 +84,13 @@ groups:
         annotations:
           summary: The volume of {{ $labels.instance }} is nearly full, or will be full within four hours
           runbook_url: docs/runbooks/TrellisDiskFilling.md
+      - alert: TrellisMemoryFilling
+        # Has no delay, because a burst can fill the rest within minutes.
+        expr: max by (namespace, job) (trellis_memory_used_bytes / (trellis_memory_allowed_bytes > 0)) > 0.8
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }} uses {{ $value | humanizePercentage }} of its memory for jobs, and rejects new ones at 100%'
+          runbook_url: docs/runbooks/TrellisMemoryFilling.md
       - alert: TrellisPutsRefused
         expr: max by (namespace, job) (trellis_puts_refused) == 1
         for: 1m
@@ -113,6 +133,26 @@ groups:
           runbook_url: docs/runbooks/TrellisMixedVersions.md
   - name: trellis-queues
     rules:
+      - alert: TrellisQueueDropping
+        expr: max by (namespace, job, queue) (trellis_queue_status{status="dropping"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: Queue {{ $labels.queue }} in {{ $labels.job }} is dropping messages
+          runbook_url: docs/runbooks/TrellisQueueDropping.md
+      - alert: TrellisQueueFailing
+        expr: max by (namespace, job, queue) (trellis_queue_status{status="failing"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Deliveries of queue {{ $labels.queue }} in {{ $labels.job }} are failing
+          runbook_url: docs/runbooks/TrellisQueueFailing.md
+      - alert: TrellisQueueStalled
+        expr: max by (namespace, job, queue) (trellis_queue_status{status=~"stalled|no_workers"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Queue {{ $labels.queue }} in {{ $labels.job }} has ready messages, but delivers none
+          runbook_url: docs/runbooks/TrellisQueueStalled.md
       - alert: TrellisDeadLettersGrowing
         expr: max by (namespace, job) (trellis_dead_letters) > max by (namespace, job) (trellis_dead_letters offset 15m)
         labels: {severity: warning}

@@ -86,8 +86,3 @@ labels: {{- merge $labels ($root.Values.commonLabels | default dict) | toYaml | 
 {{- define "trellis.podCount" -}}
 {{ ternary .Values.replicas 1 (empty .Values.backup.restore) }}
 {{- end }}
-
-{{/* Given a directory, the backup commands choose its newest backup. */}}
-{{- define "trellis.restorePath" -}}
-/backups{{ if ne .Values.backup.restore "latest" }}/{{ .Values.backup.restore }}{{ end }}
-{{- end }}

@@ -28,17 +28,24 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{ include "trellis.securityContext" . }}
 {{- end }}
 
+{{/* The resources of a container in a Job or test. Arguments: root context, and the default CPU request, memory request and limit. */}}
+{{- define "trellis.jobResources" -}}
+{{- $resources := dict "requests" (dict "cpu" (index . 1) "memory" (index . 2)) }}
+{{- with index . 3 }}{{ $_ := set $resources "limits" (dict "memory" .) }}{{ end -}}
+resources: {{ mergeOverwrite $resources ((index . 0).Values.jobResources | default dict | deepCopy) | toJson }}
+{{- end }}
+
 {{- define "trellis.smallResources" -}}
-resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {memory: 256Mi}}
+{{ include "trellis.jobResources" (list . "10m" "64Mi" "256Mi") }}
+{{- end }}
+
+{{- define "trellis.transferResources" -}}
+{{ include "trellis.jobResources" (list . "100m" "64Mi" "512Mi") }}
 {{- end }}
 
 {{/* Reading a whole backup can take as much memory as a node, but it must be schedulable next to the nodes. */}}
 {{- define "trellis.backupReaderResources" -}}
-resources:
-  requests: {cpu: 100m, memory: 64Mi}
-  {{- with (.Values.resources.limits).memory }}
-  limits: {memory: {{ . }}}
-  {{- end }}
+{{ include "trellis.jobResources" (list . "100m" "64Mi" (.Values.resources.limits).memory) }}
 {{- end }}
 
 {{/* The labels and annotations of a pod that is not a node. Arguments: root context, component. */}}

@@ -1,4 +1,6 @@
-{{- $tls := include "trellis.tlsSecret" . }}
+{{- $isPlaintext := eq (get (include "trellis.settings" . | fromJson) "admin_tls") "off" }}
+{{- $tls := $isPlaintext | ternary "" (include "trellis.tlsSecret" .) }}
+{{- $upload := include "trellis.transferContainer" (list . "upload") }}
 {{- with .Values.backup }}
 {{- if .schedule }}
 apiVersion: batch/v1
@@ -15,11 +17,19 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 5
+      # A pod that never starts would otherwise suppress all later backups.
+      activeDeadlineSeconds: {{ include "trellis.backupDeadline" $ }}
       template:
         metadata: {{- include "trellis.jobPodMetadata" (list $ "backup") | nindent 10 }}
         spec:
-          {{- include "trellis.jobPod" $ | nindent 10 }}
-          containers:
+          {{- $pod := include "trellis.jobPod" $ | fromYaml }}
+          {{- /* A new pod for each failed upload would save another backup, and push an older one off the claim. */}}
+          {{- if and $upload .claim }}{{ $_ := set $pod "restartPolicy" "OnFailure" }}{{ end }}
+          {{- toYaml $pod | nindent 10 }}
+          {{- with .serviceAccountName }}
+          serviceAccountName: {{ quote . }}
+          {{- end }}
+          {{ empty $upload | ternary "containers" "initContainers" }}:
             - name: backup
               {{- include "trellis.container" $ | nindent 14 }}
               args: [backup, save, /backups, --keep={{ .keep }}]
@@ -31,14 +41,17 @@ spec:
                 {{- if $tls }}
                 - {name: TRELLIS_CA, value: /etc/trellis-tls/ca.crt}
                 {{- end }}
-              resources: {requests: {cpu: 100m, memory: 64Mi}, limits: {memory: 512Mi}}
+              {{- include "trellis.transferResources" $ | nindent 14 }}
               volumeMounts:
-                - {name: backups, mountPath: /backups}
+                - {{ include "trellis.backupMount" $ }}
                 {{- if $tls }}
                 - {name: tls, mountPath: /etc/trellis-tls, readOnly: true}
                 {{- end }}
+          {{- with $upload }}
+          containers: {{- nindent 12 . }}
+          {{- end }}
           volumes:
-            - {name: backups, persistentVolumeClaim: {claimName: {{ .claim }}}}
+            {{- include "trellis.backupVolumes" (list $ $upload) | nindent 12 }}
             {{- if $tls }}
             - {name: tls, secret: {secretName: {{ $tls }}, items: [{key: ca.crt, path: ca.crt}]}}
             {{- end }}
@@ -67,8 +80,8 @@ spec:
               {{- include "trellis.container" $ | nindent 14 }}
               args: [idle]
               {{- include "trellis.backupReaderResources" $ | nindent 14 }}
-              volumeMounts: [{name: backups, mountPath: /backups}]
-          volumes: [{name: backups, persistentVolumeClaim: {claimName: {{ .claim }}}}]
+              volumeMounts: [{{ include "trellis.backupMount" $ }}]
+          volumes: {{- include "trellis.backupVolumes" (list $ "") | nindent 12 }}
 {{- end }}
 {{- if .restore }}
 ---

@@ -19,8 +19,16 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata: {{- include "trellis.metadata" (list $ $name .labels) | nindent 2 }}
+{{- $groups := append ($.Files.Get "files/rules.yaml" | fromYaml).groups (include "trellis.releaseRules" $ | fromYaml) }}
+{{- with $base := .runbookBaseUrl }}
+{{- range $groups }}
+{{- range .rules }}
+{{- $_ := set .annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" $base) (base .annotations.runbook_url)) }}
+{{- end }}
+{{- end }}
+{{- end }}
 spec:
-  {{- $.Files.Get "files/rules.yaml" | nindent 2 }}
+  groups: {{- toYaml $groups | nindent 4 }}
 {{- end }}
 {{- end }}
 {{- with .Values.monitoring.dashboard }}

@@ -1,6 +1,7 @@
 {{- $name := include "trellis.fullname" . }}
 {{- $selector := include "trellis.serverSelector" . }}
 {{- $restore := .Values.backup.restore }}
+{{- $download := and $restore (include "trellis.transferContainer" (list . "download")) }}
 {{- $recovery := (.Values.recovery).pod }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -20,21 +21,22 @@ spec:
       labels: {{- merge (fromYaml $selector) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
       annotations: {{- merge dict (.Values.podAnnotations | default dict) (dict "kubectl.kubernetes.io/default-container" "trellis") | toYaml | nindent 8 }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ and $download .Values.backup.serviceAccountName | default $name | quote }}
       {{- include "trellis.pod" . | nindent 6 }}
       # The preStop drain, the wait after SIGTERM, and time for the process to exit.
       terminationGracePeriodSeconds: {{ add .Values.drainSeconds (include "trellis.drainTimeoutSeconds" .) 30 }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
-      # Cordoned machines count too. Otherwise their pods would move to machines that already have one, and stay there.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: {{ .Values.spread.machines }}
           {{- if eq .Values.spread.machines "DoNotSchedule" }}
-          # With fewer than three machines, each gets at most one pod.
+          # With fewer than three usable machines, as while one is cordoned, no machine gets a second pod.
           minDomains: 3
+          # A tainted machine, such as a control plane, would otherwise count as an empty one and limit all others to one pod.
+          nodeTaintsPolicy: Honor
           {{- end }}
           labelSelector:
             matchLabels: {{- $selector | nindent 14 }}
@@ -48,6 +50,9 @@ spec:
         {{- with .Values.extraInitContainers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+        {{- with $download }}
+        {{- nindent 8 . }}
+        {{- end }}
         {{- if $restore }}
         - name: restore
           args:
@@ -58,7 +63,7 @@ spec:
             # The other members are not running, so do not wait for them.
             - --initial-members={{ $name }}-0={{ $name }}-0.{{ $name }}-peers:11301
           {{- include "trellis.nodeContainer" . | nindent 10 }}
-            - {name: restore-source, mountPath: /backups, readOnly: true}
+            - {{ include "trellis.readOnlyBackupMount" . }}
         {{- end }}
         {{- if $recovery }}
         - name: recover
@@ -107,7 +112,7 @@ spec:
         - {name: access, secret: {secretName: {{ . }}, defaultMode: 0440}}
         {{- end }}
         {{- if $restore }}
-        - {name: restore-source, persistentVolumeClaim: {claimName: {{ .Values.backup.claim }}}}
+        {{- include "trellis.backupVolumes" (list . $download) | nindent 8 }}
         {{- end }}
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}

@@ -10,6 +10,7 @@ They mount none of the nodes' Secrets or volumes, which the upgrade may be about
 {{- $replacesCluster := or $restore (.Values.recovery).pod }}
 {{- range $action := list "upgrade" "rollback" }}
 {{- $isUpgrade := eq $action "upgrade" }}
+{{- $download := and $isUpgrade $restore (include "trellis.transferContainer" (list $ "download")) }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -21,11 +22,19 @@ metadata:
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
+  # Helm has its own timeout, but a GitOps tool would wait forever for a pod that cannot start.
+  activeDeadlineSeconds: {{ if and $isUpgrade $restore }}{{ include "trellis.backupDeadline" $ }}{{ else }}900{{ end }}
   ttlSecondsAfterFinished: 3600
   template:
     metadata: {{- include "trellis.jobPodMetadata" (list $ (printf "%s-check" $action)) | nindent 6 }}
     spec:
       {{- include "trellis.jobPod" $ | nindent 6 }}
+      {{- with $download }}
+      {{- with $.Values.backup.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      initContainers: {{- nindent 8 . }}
+      {{- end }}
       containers:
         - name: cluster
           {{- include "trellis.container" $ | nindent 10 }}
@@ -62,8 +71,8 @@ spec:
           {{- include "trellis.container" $ | nindent 10 }}
           args: [backup, info, {{ include "trellis.restorePath" $ | quote }}]
           {{- include "trellis.backupReaderResources" $ | nindent 10 }}
-          volumeMounts: [{name: backups, mountPath: /backups, readOnly: true}]
-      volumes: [{name: backups, persistentVolumeClaim: {claimName: {{ $.Values.backup.claim }}}}]
+          volumeMounts: [{{ include "trellis.readOnlyBackupMount" $ }}]
+      volumes: {{- include "trellis.backupVolumes" (list $ $download) | nindent 8 }}
         {{- end }}
         {{- end }}
 {{- end }}

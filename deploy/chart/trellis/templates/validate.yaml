@@ -1,5 +1,13 @@
 {{- /* Refuses combinations of values that the schema cannot explain well. Renders nothing. */}}
 {{- $name := include "trellis.fullname" . }}
+
+{{- /* Selectors are immutable and hold only the release's name. All charts of a release share .Release, so they can find each other. */}}
+{{- $first := get .Release "trellisChart" | default .Template.BasePath }}
+{{- if ne $first .Template.BasePath }}
+{{- fail (printf "release %s includes the Trellis chart twice (%s and %s), so its Services would mix the two clusters: install each as its own release" .Release.Name (dir $first) (dir .Template.BasePath)) }}
+{{- end }}
+{{- $_ := set .Release "trellisChart" $first }}
+
 {{- $tls := .Values.tls }}
 {{- if and (or $tls.clients (ne $tls.peers "off")) (not (include "trellis.tlsSecret" .)) }}
 {{- fail "tls.peers and tls.clients need tls.secret or tls.issuer.name" }}

@@ -1,5 +1,6 @@
 {{- $name := include "trellis.fullname" . }}
 # `helm test`: checks that all nodes are ready and one is the leader, and sends a job through the plaintext port if it is open.
+# A shard gets no job, because `group add` refuses a cluster that has ever had one.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -28,11 +29,15 @@ spec:
           [ "$(echo "$leaders" | tr -cd 1)" = 1 ] || { echo "expected exactly one leader"; exit 1; }
           {{- if not .Values.tls.required }}
           say() { printf "$1quit\r\n" | nc {{ $name }} 11300; }
+          {{- if .Values.groups }}
+          say 'list-tube-used\r\n' | tr -d '\r' | grep -x 'USING default'
+          {{- else }}
           say 'use helm-test\r\nput 0 0 60 5\r\nhello\r\n'
           reserved=$(say 'watch helm-test\r\nignore default\r\nreserve-with-timeout 5\r\n' | tr -d '\r' | tail -n 2)
           echo "$reserved"
           id=$(echo "$reserved" | sed -n 's/^RESERVED \([0-9]*\) .*/\1/p')
           say "delete $id\r\n" | tr -d '\r' | grep -x DELETED
           {{- end }}
-      resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 64Mi}}
+          {{- end }}
+      {{- include "trellis.jobResources" (list . "10m" "16Mi" "64Mi") | nindent 6 }}
       {{- include "trellis.securityContext" . | nindent 6 }}
