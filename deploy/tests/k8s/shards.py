@@ -14,7 +14,7 @@ def install_shards(first: Release, second: Release, storage: dict[str, str], *va
     create_token(first)
     first.create("Secret", "trellis-storage", stringData=storage)
     for shard, other in ((first, second), (second, first)):
-        shard.install(BACKUPS, f"api.enabled=true,groups={{{other.name}}}", *values, flags=rclone_flags())
+        shard.install(BACKUPS, f"api.enabled=true,config.api_auth=none,groups={{{other.name}}}", *values, flags=rclone_flags())
 
 
 def site_lost(first: Release) -> None:
