@@ -1,4 +1,4 @@
-// Tests of an on-call engineer's tasks. Each starts at the overview and may take three clicks; typing is not counted.
+// Tests of an on-call engineer's tasks. Each starts at the list of queues and may take three clicks; typing is not counted.
 
 const assert = require('node:assert/strict');
 const { createServer } = require('node:http');
@@ -18,8 +18,8 @@ const MARKUP = '<img src=x onerror=alert(1)>';
 function onCallTests(browserTest, nodes, beanstalkd) {
   const callApi = api(nodes[1]);
 
-  /** Opens the overview, and counts the clicks from there. @param {Page} page */
-  async function overview(page) {
+  /** Opens the list of queues, and counts the clicks from there. @param {Page} page */
+  async function queueList(page) {
     await page.goto(`${nodes[0]}/#/queues`);
     const user = {
       clicks: 0,
@@ -27,7 +27,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
         user.clicks += 1;
         await target.click();
       },
-      link: (/** @type {string} */ name) => user.click(page.getByRole('link', { name, exact: true })),
+      link: (/** @type {string} */ name) => user.click(page.getByRole('link', { name, exact: true }).last()),
       button: (/** @type {string} */ name) => user.click(page.getByRole('button', { name, exact: true })),
       /** Types into a field, which costs a click unless it has the focus. @param {Locator} field @param {string} text */
       enter: async (field, text) => {
@@ -65,7 +65,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     await send('a-orders', { body: { order: 5_000 } });
     const fields = { 'Body contains': '4711', Label: 'order=4711', Key: 'acme', 'Error contains': 'out of stock', 'Message ID': id };
     for (const [field, text] of Object.entries(fields)) {
-      const user = await overview(page);
+      const user = await queueList(page);
       await user.search('a-orders', field, text);
       await shows(page, /^1 found/);
       await user.link(id);
@@ -74,7 +74,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       await step(page, /Completed/);
       assert.equal(user.clicks, field === 'Body contains' ? 2 : 3, field);
     }
-    const user = await overview(page);
+    const user = await queueList(page);
     await user.enter(page.getByLabel('Message ID'), id);
     await step(page, /Completed/);
     assert.equal(user.clicks, 1);
@@ -87,15 +87,15 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     await step(page, /Sent/);
     await work('a-forgetful');
     await shows(page, /history has a gap.*Its last known state is shown/);
-    await (await overview(page)).search('a-forgetful', 'Body contains', 'order 17');
+    await (await queueList(page)).search('a-forgetful', 'Body contains', 'order 17');
     await shows(page, /No matching messages. a-forgetful keeps no history/);
     await callApi('PATCH', '/queues/a-forgetful', { history_s: 3_600 });
     await page.keyboard.press('Enter');
     await shows(page, /No matching messages. History is complete since/);
-    await (await overview(page)).enter(page.getByLabel('Message ID'), id);
+    await (await queueList(page)).enter(page.getByLabel('Message ID'), id);
     await shows(page, 'outcome unknown');
     await shows(page, /history has a gap/);
-    await (await overview(page)).enter(page.getByLabel('Message ID'), 'msg_999999999');
+    await (await queueList(page)).enter(page.getByLabel('Message ID'), 'msg_999999999');
     await shows(page, /no message has had the ID/);
   });
 
@@ -133,7 +133,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       await callApi('PUT', '/queues/a-hooks', { history_s: 3_600, retry_delay_s: 0 });
       await callApi('PUT', '/queues/a-hooks/consumer', { kind: 'url', url: `http://127.0.0.1:${port}/` });
       const id = await send('a-hooks', { body: { order: 4_711 } });
-      const user = await overview(page);
+      const user = await queueList(page);
       await user.search('a-hooks', 'Body contains', '4711');
       await shows(page, /^1 found/);
       await user.link(id);
@@ -150,7 +150,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     await callApi('PUT', '/queues/a-resend', { history_s: 3_600 });
     const id = await send('a-resend', { body: { order: 8 }, key: 'acme' });
     await work('a-resend');
-    const user = await overview(page);
+    const user = await queueList(page);
     await user.enter(page.getByLabel('Message ID'), id);
     await page.route('**/resend', (route) => route.fetch().then(() => route.abort()), { times: 1 });
     await user.button('Send again…');
@@ -189,11 +189,11 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     const socket = connect(Number(port), host).resume();
     try {
       socket.write(`use a-tube\r\n${put('job')}watch a-tube\r\nignore default\r\nreserve\r\n`);
-      let user = await overview(page);
+      let user = await queueList(page);
       await user.search('a-held', 'Body contains', '4711');
       await page.getByRole('row', { name: /in flight.*<b>mailer-7<.b> at 127\.0\.0\.1/ }).waitFor();
       assert.equal(user.clicks, 1);
-      user = await overview(page);
+      user = await queueList(page);
       await user.link('In flight');
       await page.getByRole('row', { name: /a-held.*<b>mailer-7<.b> at 127\.0\.0\.1/ }).waitFor();
       await user.link('Workers');
@@ -211,7 +211,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
 
   browserTest('wait and run percentiles are one click away, and a dash until they are measured', async (page) => {
     await callApi('PUT', '/queues/a-timed', {});
-    const user = await overview(page);
+    const user = await queueList(page);
     await user.link('a-timed');
     await page.locator('.tile', { hasText: '–p95 wait' }).waitFor();
     await send('a-timed', { body: 1 });

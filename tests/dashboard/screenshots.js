@@ -6,20 +6,24 @@ const { spawn } = require('node:child_process');
 const { mkdtempSync, rmSync } = require('node:fs');
 const { tmpdir } = require('node:os');
 const { join } = require('node:path');
+const { setTimeout: sleep } = require('node:timers/promises');
 const { open } = require('./browser.js');
 const { startTraffic } = require('./traffic.js');
 
-/** How long the overview collects samples for its sparklines. */
-const WARM_UP_MS = 60_000;
+/** The chart has one step per minute. */
+const WARM_UP_MS = 8 * 60_000;
 
 /** @param {string} url @param {string} directory @param {string} retried The ID of a webhook message with several attempts. */
 async function takeScreenshots(url, directory, retried) {
+  await sleep(WARM_UP_MS);
   const browser = await open();
   try {
-    const page = await browser.newPage({ viewport: { width: 1180, height: 760 }, deviceScaleFactor: 1 });
+    const page = await browser.newPage({ viewport: { width: 1180, height: 900 }, deviceScaleFactor: 1 });
     const save = (/** @type {string} */ name) => page.screenshot({ path: join(directory, `${name}.png`) });
-    await page.goto(`${url}/#/queues`);
-    await page.waitForTimeout(WARM_UP_MS);
+    await page.goto(url);
+    await page.locator('.uplot canvas').waitFor();
+    await page.locator('.failures .error').first().waitFor();
+    await page.locator('.tile', { hasText: /\dsent per second/ }).waitFor();
     await save('dashboard');
     await page.goto(`${url}/#/queues/emails/messages?state=dead`);
     await page.locator('.causes li').first().waitFor();

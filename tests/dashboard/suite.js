@@ -10,6 +10,7 @@ const { after, before, beforeEach, test } = require('node:test');
 const { api, put, sendCommands } = require('./clients.js');
 const { open } = require('./browser.js');
 const { onCallTests } = require('./on_call.js');
+const { triageTests } = require('./triage.js');
 
 /** @typedef {import('playwright-core').Page} Page */
 
@@ -87,7 +88,7 @@ async function fail(queue, error) {
 }
 
 browserTest('an empty cluster shows a first command, and that command works', async () => {
-  await visit('queues');
+  await visit('');
   const command = await page.getByText(/^curl -X PUT/).textContent();
   execFileSync('sh', ['-ec', command ?? ''], { stdio: 'pipe' });
   await page.getByRole('row', { name: 'emails' }).getByRole('link', { name: '1', exact: true }).click();
@@ -107,7 +108,7 @@ browserTest('every node shows the same queues, plain tubes too, and each of thei
     await row.getByText('tube', { exact: true }).waitFor();
     await page.getByRole('row', { name: 'new-queue' }).getByRole('link', { name: '3', exact: true }).click();
     await page.getByRole('link', { name: /^msg_/ }).first().waitFor();
-    await link('Overview').click();
+    await link('Overview').last().click();
     await page.locator('.uplot canvas').waitFor();
     await link('Keys').click();
     await page.getByRole('row', { name: 'ann' }).waitFor();
@@ -171,7 +172,7 @@ browserTest('user input is rendered as text', async () => {
   assert.equal(await page.locator('img[src=x], main script, main b, main i').count(), 0);
 });
 
-browserTest('the overview first lists the queues that need attention, with the reason', async () => {
+browserTest('the list of queues first shows the queues that need attention, with the reason', async () => {
   await callApi('PUT', '/queues/ledger', { per_key: { ordered: true }, retry_delay_s: 3_600, retry_delay_max_s: 3_600 });
   await send('ledger', 2, (i) => ({ body: i, key: '<b>ann</b>' }));
   await fail('ledger', 'deadlock');
@@ -195,7 +196,7 @@ browserTest('dead letters count for their source, and one cause is retried in th
   const host = page.getByRole('row', { name: 'billing-failed' });
   await host.getByText('holds dead letters').waitFor();
   assert.equal(await host.locator('[data-label=ready]').textContent(), '0');
-  await page.locator('[data-label=dead]').getByRole('link', { name: '21' }).click();
+  await page.locator('[data-label=dead]').getByRole('link', { name: '21' }).first().click();
   const causes = page.getByRole('region', { name: 'Causes' }).getByRole('listitem');
   await causes.filter({ hasText: 'card # declined' }).getByRole('button', { name: 'Retry these' }).click();
   await button('Retry 14 messages').click();
@@ -315,7 +316,7 @@ browserTest('webhooks are signed with a secret that is shown once', async () => 
     status = 410;
     await send('hooks', 1, () => ({ body: 2 }));
     await shows(/the receiver responded with 410 Gone/);
-    await link('Overview').click();
+    await link('Overview').last().click();
     await shows(/Delivery has stopped/);
     await link('Change consumer').click();
     status = 204;
@@ -358,7 +359,7 @@ browserTest('every page is accessible in dark and light mode, on a phone, and wi
   await callApi('PUT', '/schedules/fit', { cron: '0 9 * * MON-FRI', queue: 'fit' });
   const { messages } = await callApi('GET', '/queues/fit/dead-letters');
   const of = ['', '/messages?state=dead', '/messages?state=in_flight', `/messages/${messages[0].id}`, '/search', '/keys', '/settings'];
-  const pages = ['queues', 'busy', 'busy/workers', 'schedules', 'cluster', ...of.map((its) => `queues/fit${its}`)];
+  const pages = ['', 'queues', 'busy', 'busy/workers', 'schedules', 'cluster', ...of.map((its) => `queues/fit${its}`)];
   /** @type {string[]} */
   const found = [];
   const check = async (/** @type {string} */ what, /** @type {object} */ rules) => {
@@ -381,7 +382,7 @@ browserTest('every page is accessible in dark and light mode, on a phone, and wi
   }
   await page.emulateMedia({ colorScheme: 'light' });
   await page.setViewportSize({ width: 1180, height: 740 });
-  for (const path of ['queues/fit/messages?state=dead', 'queues/fit/settings', 'schedules']) {
+  for (const path of ['', 'queues/fit/messages?state=dead', 'queues/fit/settings', 'schedules']) {
     await visit(path);
     await page.locator('tbody tr, .settings').first().waitFor();
     await check(`${path}, light`, { runOnly: ['color-contrast'] });
@@ -599,6 +600,7 @@ browserTest('a long queue is deleted in as many requests as it takes', async () 
 });
 
 onCallTests(browserTest, nodes, beanstalkd);
+triageTests(browserTest, nodes);
 
 browserTest('a token is requested, stored per tab, and determines which buttons are shown', async () => {
   await callApi('PUT', '/queues/guarded', {});
@@ -645,7 +647,7 @@ browserTest('10,000 tubes cost no more than 50', async () => {
   console.log(`the list of 10,000 tubes is there after ${Date.now() - begin} ms`);
   await link('Next page').click();
   await link('First page').waitFor();
-  await page.getByLabel('Name prefix').fill('many-9999');
+  await page.getByLabel('Name contains').fill('many-9999');
   await page.keyboard.press('Enter');
   await page.waitForFunction(() => document.querySelectorAll('tbody tr').length === 1);
 });

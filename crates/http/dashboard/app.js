@@ -1,18 +1,20 @@
 // The application shell: navigation, sign-in and node status banners.
 
 import { request, getGlobal, problemOf, setToken, downSince, token, needsToken } from './api.js';
+import './focus.js';
 import { live, useLive } from './live.js';
+import { otherNodes } from './nodes.js';
 import { Act, Fault, Field, notice, notify } from './parts.js';
-import { ClusterPage, otherNodes } from './pages/cluster.js';
-import { QueuesPage } from './pages/queues.js';
+import { Losses, loadActivity } from './pages/activity.js';
+import { OverviewPage } from './pages/overview.js';
 import { route, to } from './route.js';
 import { span } from './text.js';
-import { html, render, signal, useEffect, useState } from './ui.js';
+import { html, render, signal, useEffect, useLayoutEffect, useState } from './ui.js';
 
 /** @typedef {import('./types.js').Cluster} Cluster */
 
 /** The navigation labels. @type {Record<string, string>} */
-const NAMES = { queues: 'Queues', busy: 'In flight', schedules: 'Schedules', cluster: 'Cluster' };
+const NAMES = { '': 'Overview', queues: 'Queues', busy: 'In flight', schedules: 'Schedules', cluster: 'Cluster' };
 
 /** Prefetched after the first render, so that they still open if the node goes down. */
 const lazyPages = signal(/** @type {Record<string, any>} */ ({}));
@@ -23,7 +25,7 @@ let isLoading = false;
 async function loadPages() {
   if (isLoading) return;
   isLoading = true;
-  const pages = [import('./pages/queue.js'), import('./pages/busy.js'), import('./pages/schedules.js'), import('./pages/new_queue.js'), import('./pages/message.js')];
+  const pages = [import('./pages/queue.js'), import('./pages/busy.js'), import('./pages/schedules.js'), import('./pages/queues.js'), import('./pages/message.js'), import('./pages/cluster.js')];
   try {
     lazyPages.value = Object.assign({}, ...(await Promise.all(pages)));
   } catch (error) {
@@ -39,16 +41,17 @@ function Lazy({ its, title, ...props }) {
   return html`<h1>${title}</h1><${Fault} problem=${loadError.value} again=${() => location.reload()} />`;
 }
 
-/** @param {{cluster?: Cluster}} props */
-function Page({ cluster }) {
+/** @param {{cluster?: Cluster, activity?: import('./pages/activity.js').Activity}} props */
+function Page({ cluster, activity }) {
   const [page, ...rest] = route.value.path;
   const [name] = rest;
-  if (page === undefined || (page === 'queues' && name === undefined)) return html`<${QueuesPage} NewQueue=${lazyPages.value.NewQueue} />`;
+  if (page === undefined) return html`<${OverviewPage} activity=${activity} cluster=${cluster} />`;
+  if (page === 'queues' && name === undefined) return html`<${Lazy} its="QueuesPage" title="Queues" />`;
   if (page === 'queues') return html`<${Lazy} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
   if (page === 'messages' && name) return html`<${Lazy} key=${name} its="MessageByIdPage" title="Message" id=${name} cluster=${cluster} />`;
   if (page === 'busy') return html`<${Lazy} its="BusyPage" title="In flight" cluster=${cluster} />`;
   if (page === 'schedules') return html`<${Lazy} its="SchedulesPage" title="Schedules" />`;
-  if (page === 'cluster') return html`<${ClusterPage} cluster=${cluster} />`;
+  if (page === 'cluster') return html`<${Lazy} its="ClusterPage" title="Cluster" cluster=${cluster} />`;
   return html`<h1>Page not found</h1><p><a href=${to(['queues'])}>All queues</a></p>`;
 }
 
@@ -139,18 +142,20 @@ function App() {
     'cluster',
     { every: 3_000 },
   );
+  const { data: activity } = useLive(async (stop) => (needsToken.value ? undefined : loadActivity(stop)), 'activity', { every: 5_000 });
   const path = route.value.path;
-  const at = path[0] ?? 'queues';
-  useEffect(() => {
+  const at = path[0] ?? '';
+  useLayoutEffect(() => {
     document.title = [...path.slice(1).reverse(), NAMES[at] ?? 'Queues', 'Trellis'].join(' · ');
     // Navigation may have removed the focused element.
-    if (document.activeElement === document.body) document.getElementById('main')?.focus();
+    if (document.activeElement === document.body) document.getElementById('main')?.focus({ preventScroll: true });
+    scrollTo(0, 0);
   }, [path.join('/')]);
   const link = (/** @type {string} */ page, /** @type {string} */ text) =>
     html`<a href=${to([page])} aria-current=${at === page ? 'page' : undefined}>${text}</a>`;
   return html`<a class="skip" href="#main" onClick=${skip}>Skip to content</a>
     <header>
-      <a class="brand" href=${to(['queues'])}><img src="dashboard/icon.svg" alt="" width="20" height="20" />Trellis</a>
+      <a class="brand" href=${to([])}><img src="dashboard/icon.svg" alt="" width="20" height="20" />Trellis</a>
       <nav>${Object.entries(NAMES).map(([page, name]) => link(page, name))}</nav>
       <span class="node" title="The node serving this page">${data?.node}</span>
       ${token.value && html`<button type="button" class="small" onClick=${() => setToken('')}>Forget token</button>`}
@@ -159,8 +164,9 @@ function App() {
         onClick=${() => (live.value = !live.value)}>${live.value ? 'Live' : 'Paused'}</button>
     </header>
     <${Banner} cluster=${data} problem=${problem} />
+    <${Losses} activity=${activity} />
     <${Outgoing} />
-    <main id="main" tabindex="-1">${needsToken.value ? html`<${TokenPage} />` : html`<${Page} cluster=${data} />`}</main>
+    <main id="main" tabindex="-1">${needsToken.value ? html`<${TokenPage} />` : html`<${Page} cluster=${data} activity=${activity} />`}</main>
     <div class="said" role="status">${notice.value}</div>`;
 }
 

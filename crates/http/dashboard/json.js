@@ -83,6 +83,21 @@ export function spread(json) {
   return write(read(json), '');
 }
 
+/** Characters that are invisible, or that reorder the text around them. */
+const INVISIBLE = /[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu;
+
+/**
+ * Decodes the escapes that only make JSON hard to read, such as `\u00fc` and `\/`. The result has the same value.
+ * @param {string} json
+ */
+export function readable(json) {
+  return json.replace(/(?:\\u[\da-fA-F]{4})+|\\./g, (escapes) =>
+    JSON.stringify(JSON.parse(`"${escapes}"`))
+      .slice(1, -1)
+      .replace(INVISIBLE, (char) => `\\u${char.charCodeAt(0).toString(16).padStart(4, '0')}`),
+  );
+}
+
 /** @param {string} text */
 export function isJson(text) {
   try {

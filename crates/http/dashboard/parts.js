@@ -3,7 +3,7 @@
 import { may, now } from './api.js';
 import { route } from './route.js';
 import { DASH, span } from './text.js';
-import { html, signal, useEffect, useId, useRef } from './ui.js';
+import { html, signal, useId, useLayoutEffect, useRef } from './ui.js';
 
 /** @typedef {any} Content Anything that Preact can render. */
 
@@ -56,11 +56,35 @@ export function Fault({ problem, again }) {
   </div>`;
 }
 
-/** Warns about unreachable groups. @param {{groups?: number[]}} props */
-export function Missing({ groups = [] }) {
-  if (groups.length === 0) return null;
-  const who = groups.length === 1 ? `Group ${groups[0]} is` : `Groups ${groups.join(', ')} are`;
+/** Warns about unreachable shards. @param {{shards?: number[]}} props */
+export function Missing({ shards = [] }) {
+  if (shards.length === 0) return null;
+  const who = shards.length === 1 ? `Shard ${shards[0]} is` : `Shards ${shards.join(', ')} are`;
   return html`<p class="health warn" role="status">${who} unreachable, so this page is incomplete.</p>`;
+}
+
+/**
+ * A form whose fields default to the query of the URL. A new query resets it, because remounting would lose the focus.
+ * @param {{submit: (fields: Record<string, string>) => void, children?: Content}} props
+ */
+export function QueryForm({ submit, children }) {
+  const form = useRef(/** @type {HTMLFormElement | null} */ (null));
+  useLayoutEffect(() => form.current?.reset(), [route.value.query.toString()]);
+  const onSubmit = (/** @type {any} */ event) => {
+    event.preventDefault();
+    submit(Object.fromEntries([...new FormData(event.target)].map(([field, value]) => [field, String(value).trim()])));
+  };
+  return html`<form class="filter" role="search" ref=${form} onSubmit=${onSubmit}>${children}</form>`;
+}
+
+/** A select of a `QueryForm`. @param {{label: string, name: string, options: Record<string, string>, submits?: boolean}} props */
+export function QuerySelect({ label, name, options, submits }) {
+  const current = route.value.query.get(name) ?? '';
+  return html`<label>${label}
+    <select name=${name} onChange=${(/** @type {any} */ event) => submits && event.target.form.requestSubmit()}>
+      ${Object.entries(options).map(([value, text]) => html`<option value=${value} defaultSelected=${value === current}>${text}</option>`)}
+    </select>
+  </label>`;
 }
 
 /**
@@ -79,7 +103,8 @@ export function Act({ does, needs = 'admin', queue = route.value.path[1] ?? '', 
 export function Dialog({ title, close, busy = false, children }) {
   const box = useRef(/** @type {HTMLDialogElement | null} */ (null));
   const id = useId();
-  useEffect(() => {
+  // The dialog restores the focus only if it closes before it is removed, which a passive effect would not ensure.
+  useLayoutEffect(() => {
     const dialog = box.current;
     dialog?.showModal();
     return () => dialog?.close();
@@ -125,21 +150,6 @@ export function Copy({ text, what = 'Copy' }) {
 /** @param {{text: string}} props */
 export function Command({ text }) {
   return html`<div class="command"><pre>${text}</pre><${Copy} text=${text} /></div>`;
-}
-
-/**
- * A sparkline.
- * @param {{values: number[], label: string}} props
- */
-export function Trend({ values, label }) {
-  if (values.length < 2) return html`<span class="trend"></span>`;
-  const most = Math.max(...values, 1);
-  const step = 100 / (values.length - 1);
-  const points = values.map((value, i) => `${(i * step).toFixed(1)},${(22 - (20 * value) / most).toFixed(1)}`);
-  return html`<svg class="trend" viewBox="0 0 100 24" preserveAspectRatio="none" role="img" aria-label=${label}>
-    <title>${label}</title>
-    <polyline points=${points.join(' ')} />
-  </svg>`;
 }
 
 /** @param {{children?: Content}} props */

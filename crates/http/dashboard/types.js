@@ -12,6 +12,8 @@
  * @property {number | null} oldest_age_s
  * @property {number} pause_left_s
  * @property {number | null} [failures_last_hour]
+ * @property {number} [dropped_last_hour]
+ * @property {{message_id: string, at: string, age_s: number, error: string}} [last_failure]
  * @property {number} [dead]
  * @property {number} [ready_dead_letters]
  * @property {Status} [status]
@@ -47,7 +49,7 @@
 
 /** @typedef {Record<'queues' | 'ready' | 'delayed' | 'in_flight' | 'buried' | 'waiting' | 'sent', number> & {ready_dead_letters?: number}} Totals */
 
-/** @typedef {{totals: Totals, queues: Summary[], next?: string, silent_groups?: number[]}} Queues */
+/** @typedef {{totals: Totals, series?: Series, queues: Summary[], next?: string, silent_groups?: number[]}} Queues */
 
 /** @typedef {'ready' | 'delayed' | 'in_flight' | 'dead'} State */
 
@@ -139,7 +141,7 @@
  * @property {boolean} paused
  * @property {string[]} next
  * @property {string} [last_at]
- * @property {'sent' | 'skipped'} [last_status]
+ * @property {'sent' | 'skipped' | 'failed'} [last_status]
  * @property {number} [last_missed]
  * @property {string} [error] Why it cannot send, or why its webhook deliveries fail.
  * @property {string} [secret]
@@ -187,9 +189,12 @@
  * @property {string[]} not_ready
  * @property {string | null} leader
  * @property {Member[]} members
- * @property {Group[]} [groups] Present if the cluster has several groups.
+ * @property {Memory} [memory]
+ * @property {Shard[]} [groups] Present if the cluster has several shards.
  */
 
-/** @typedef {{group: number, queues: string[], silent: boolean, leader: string | null, members: Member[]}} Group */
+/** @typedef {{group: number, queues: string[], silent: boolean, leader: string | null, members: Member[], memory?: Memory}} Shard */
+
+/** @typedef {{used: number, allowed: number}} Memory */
 
 export {};

@@ -28,12 +28,14 @@ macro_rules! files {
 
 files! {
     "index.html" "style.css" "icon.svg"
-    "api.js" "app.js" "cron.js" "json.js" "live.js" "parts.js" "route.js" "some.js" "text.js" "ui.js"
-    "pages/body.js" "pages/busy.js" "pages/causes.js" "pages/change.js" "pages/cluster.js" "pages/consumer.js"
-    "pages/history.js" "pages/keys.js" "pages/message.js" "pages/messages.js" "pages/new_queue.js"
-    "pages/percentiles.js" "pages/queue.js" "pages/queues.js" "pages/resend.js" "pages/scan.js" "pages/schedule.js"
+    "api.js" "app.js" "cron.js" "errors.js" "focus.js" "json.js" "live.js" "nodes.js" "parts.js" "route.js" "some.js"
+    "text.js" "ui.js"
+    "pages/activity.js" "pages/body.js" "pages/busy.js" "pages/causes.js" "pages/change.js" "pages/chart.js"
+    "pages/cluster.js" "pages/consumer.js" "pages/history.js" "pages/keys.js" "pages/memory.js" "pages/message.js"
+    "pages/messages.js" "pages/new_queue.js" "pages/overview.js" "pages/percentiles.js" "pages/queue.js"
+    "pages/queue_table.js" "pages/queues.js" "pages/resend.js" "pages/scan.js" "pages/schedule.js"
     "pages/schedules.js" "pages/search.js" "pages/send.js" "pages/settings.js" "pages/status.js" "pages/timeline.js"
-    "pages/worker.js" "pages/workers.js"
+    "pages/triage.js" "pages/worker.js" "pages/workers.js"
     "vendor/hooks.js" "vendor/htm.js" "vendor/preact.js" "vendor/signals-core.js" "vendor/signals.js"
     "vendor/uplot.css" "vendor/uplot.js" "vendor/LICENSES"
 }

@@ -1,6 +1,6 @@
 // A message body as JSON, text or bytes.
 
-import { read } from '../json.js';
+import { read, readable } from '../json.js';
 import { Copy } from '../parts.js';
 import { useShowMore } from '../some.js';
 import { bytes, cut } from '../text.js';
@@ -14,7 +14,8 @@ import { html, useState } from '../ui.js';
  * @param {Message} message
  */
 export function preview(message) {
-  const text = message.body ?? (message.body_base64 === undefined ? undefined : asText(decode(message.body_base64)));
+  const { body, body_base64: base64 } = message;
+  const text = body === undefined ? (base64 === undefined ? undefined : asText(decode(base64))) : readable(body);
   return text === undefined ? undefined : cut(text, 200);
 }
 
@@ -75,7 +76,7 @@ function Part({ value, name, depth }) {
   const label = name !== undefined && html`<span class="name">${name}</span>: `;
   if (!value.members) {
     const kind = value.text.startsWith('"') ? 'string' : 'word';
-    return html`<div>${label}<span class=${kind}>${value.text}</span></div>`;
+    return html`<div>${label}<span class=${kind}>${readable(value.text)}</span></div>`;
   }
   const what = value.text === '{' ? `{ ${value.members.length} }` : `[ ${value.members.length} ]`;
   return html`<details open=${isOpen} onToggle=${(/** @type {any} */ event) => setOpen(event.currentTarget.open)}>

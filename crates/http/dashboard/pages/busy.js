@@ -1,6 +1,7 @@
 // The in-flight messages of all queues and tubes, longest-running first.
 
 import { request } from '../api.js';
+import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
 import { Empty, Fault, Missing } from '../parts.js';
 import { route, to } from '../route.js';
@@ -32,7 +33,7 @@ function InFlight({ cluster }) {
   const messages = data?.messages ?? [];
   return html`<p>Messages that workers are processing, longest-running first. A message that times out returns to its queue.</p>
     <${Fault} problem=${problem} again=${again} />
-    <${Missing} groups=${data?.silent_groups} />
+    <${Missing} shards=${data?.silent_groups} />
     ${data && messages.length === 0 && html`<${Empty}>No messages are in flight. <a href=${to(['queues'], { sort: 'oldest' })}>Show the oldest backlogs</a><//>`}
     ${messages.length > 0 &&
     html`<table class="list busy">
@@ -51,7 +52,7 @@ function InFlight({ cluster }) {
             <td class="wrap"><span class="before">held by </span>${holder(message, cluster)}</td>
             <td class="number"><span class="before">for </span><${Since} message=${message} /></td>
             <td class="number" data-label="left">${span((message.lease_ends_in_ms ?? 0) / 1_000)}</td>
-            <td class=${failures ? '' : 'nothing'}>${failures ? plural(failures, 'failure') : 'none'} ${error && html`<span class="error">${error}</span>`}</td>
+            <td class=${failures ? '' : 'nothing'}>${failures ? plural(failures, 'failure') : 'none'} <${BriefError} error=${error} /></td>
           </tr>`;
         })}
       </tbody>

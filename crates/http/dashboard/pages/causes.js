@@ -1,4 +1,4 @@
-// The dead letters of a queue, grouped by their last error.
+// The dead letters of a queue, counted by the cause of their last error.
 
 import { request, at } from '../api.js';
 import { useLive } from '../live.js';
@@ -6,13 +6,14 @@ import { Act } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { count, plural } from '../text.js';
-import { html } from '../ui.js';
+import { html, useEffect } from '../ui.js';
 
 /** @typedef {import('./change.js').Verb} Verb */
 
 /** @type {[Verb, string][]} */
-const ACTIONS = [
+const [RETRY, REDRIVE, ...ACTIONS] = [
   ['retry', 'Retry'],
+  ['redrive', 'Redrive'],
   ['move', 'Move'],
   ['delete', 'Delete'],
 ];
@@ -20,13 +21,14 @@ const ACTIONS = [
 /** Counting reads every dead letter, so it is repeated less often than other requests. */
 const REFRESH_MS = 15_000;
 
-/** @param {{name: string, act: (verb: Verb, cause: string) => void}} props */
-export function Causes({ name, act }) {
-  const { data } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Causes>} */ (request('GET', at`/queues/${name}/causes`, { signal: stop })),
-    name,
+/** @param {{name: string, state: 'dead' | 'ready', changes: number, act: (verb: Verb, cause: string) => void}} props `changes` counts the user's actions. */
+export function Causes({ name, state, changes, act }) {
+  const { data, again } = useLive(
+    (stop) => /** @type {Promise<import('../types.js').Causes>} */ (request('GET', at`/queues/${name}/causes?state=${state}`, { signal: stop })),
+    `${name}?${state}`,
     { every: REFRESH_MS },
   );
+  useEffect(() => void (changes && again()), [changes]);
   const [causes, more] = useShowMore(data?.causes ?? [], 5);
   if (!data?.causes.length) return null;
   return html`<section class="causes" aria-label="Causes">
@@ -37,7 +39,7 @@ export function Causes({ name, act }) {
           <strong>${count(messages)}${data.at_least && '+'}</strong>
           <a href=${to(['queues', name, 'messages'], { state: 'dead', cause })} title=${example}>${cause}</a>
           <span class="buttons">
-            ${ACTIONS.map(([verb, text]) => html`<${Act} kind=${verb === 'delete' ? 'danger small' : 'small'} does=${() => act(verb, cause)}>${text} these<//>`)}
+            ${[state === 'dead' ? RETRY : REDRIVE, ...ACTIONS].map(([verb, text]) => html`<${Act} kind=${verb === 'delete' ? 'danger small' : 'small'} does=${() => act(verb, cause)}>${text} these<//>`)}
           </span>
         </li>`,
       )}

@@ -3,7 +3,7 @@
 import { request, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
 import { Dialog, Fault, Field } from '../parts.js';
-import { bytes, count, plural } from '../text.js';
+import { bytes, count, plural, span } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 import { preview } from './body.js';
 
@@ -49,6 +49,17 @@ async function select({ queue, state, filter }) {
   return /** @type {Promise<Selection>} */ (request('POST', at`/queues/${queue}/selections`, { json, bodies: 3 }));
 }
 
+/** @type {Record<string, string>} */
+const CRITERIA = { cause: 'Cause', error: 'Error contains', key: 'Key', reason: 'Reason', older_s: 'Older than' };
+
+/** Names the filter that selects the messages. @param {{filter: URLSearchParams}} props */
+function Criteria({ filter }) {
+  if (filter.size === 0) return null;
+  const row = (/** @type {[string, string]} */ [field, value]) =>
+    html`<dt>${CRITERIA[field] ?? field.replace('label.', 'Label ')}</dt><dd>${field === 'older_s' ? span(Number(value)) : value}</dd>`;
+  return html`<dl>${[...filter].map(row)}</dl>`;
+}
+
 /** @typedef {import('../types.js').Stats} Stats */
 
 /** @param {string} queue @returns {Promise<Stats>} */
@@ -67,8 +78,8 @@ function Outcome({ queue, before }) {
     <strong>${plural(failed, 'failure')}</strong>. Remaining: ${count(ready + delayed + held)}.</p>`;
 }
 
-/** @param {{plan: Plan, close: () => void}} props */
-export function Change({ plan, close }) {
+/** @param {{plan: Plan, closed: (isChanged: boolean) => void}} props `isChanged` is false after a cancellation. */
+export function Change({ plan, closed }) {
   const { queue, verb, state, chosen } = plan;
   const [selection, setSelection] = useState(/** @type {Selection | undefined} */ (chosen && { selection: '', count: chosen.length, sample: chosen.slice(0, 5) }));
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
@@ -78,6 +89,7 @@ export function Change({ plan, close }) {
   const [to, setTo] = useState('');
   const [before, setBefore] = useState(/** @type {Stats | undefined} */ (undefined));
   const isStopped = useRef(false);
+  const close = () => closed(step === 'over' || done > 0 || selection?.count === 0);
   useEffect(() => {
     if (!chosen) select(plan).then(setSelection, (error) => setProblem(problemOf(error)));
   }, []);
@@ -126,6 +138,7 @@ export function Change({ plan, close }) {
       ? html`<p>No matching messages remain.</p>
           <div class="buttons"><button type="button" class="first" onClick=${close}>Close</button></div>`
       : html`<form onSubmit=${execute}>
+          ${!chosen && html`<${Criteria} filter=${plan.filter} />`}
           <p>${consequence(plan)}</p>
           <ul class="sample">
             ${selection?.sample.map((message) => html`<li key=${message.id}>${message.id} <code class="body">${preview(message) ?? bytes(message.body_bytes)}</code></li>`)}

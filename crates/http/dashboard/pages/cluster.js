@@ -1,66 +1,40 @@
 // The cluster page: node health and recovery advice.
 
+import { otherNodes } from '../nodes.js';
 import { Command } from '../parts.js';
 import { DASH, bytes, count } from '../text.js';
 import { html } from '../ui.js';
+import { MemoryLine } from './memory.js';
 
 /** @typedef {import('../types.js').Cluster} Cluster */
 /** @typedef {import('../types.js').Member} Member */
 
-/** @param {string} address */
-function parts(address) {
-  const colon = address.lastIndexOf(':');
-  return { host: address.slice(0, colon), port: Number(address.slice(colon + 1)) };
-}
-
-/**
- * This page's URL on the other nodes. Assumes that all have the same offset between peer and API port, as identical
- * machines and `trellis local` do.
- * @param {Cluster} cluster
- */
-export function otherNodes({ node, members: near, groups }) {
-  const members = groups?.flatMap((group) => group.members) ?? near;
-  const own = members.find((member) => member.name === node)?.address;
-  // Behind a reverse proxy, the other nodes' URLs are unknown.
-  if (!own || location.pathname !== '/') return [];
-  const here = parts(own);
-  const port = Number(location.port || (location.protocol === 'https:' ? 443 : 80));
-  return members
-    .filter((member) => member.name !== node && member.address && member.present)
-    .map((member) => {
-      const there = parts(member.address ?? '');
-      const host = there.host === here.host ? location.hostname : there.host;
-      const url = `${location.protocol}//${host}:${port + there.port - here.port}${location.pathname}${location.hash}`;
-      return { name: member.name, href: url };
-    });
-}
-
 /** @param {{cluster?: Cluster}} props */
 export function ClusterPage({ cluster }) {
   if (!cluster) return html`<h1>Cluster</h1>`;
-  const { groups, members } = cluster;
-  if (!groups) return html`<h1>Cluster</h1><${Nodes} members=${members} cluster=${cluster} />`;
+  const { groups: shards, members } = cluster;
+  if (!shards) return html`<h1>Cluster</h1><${MemoryLine} memory=${cluster.memory} /><${Nodes} members=${members} cluster=${cluster} />`;
   return html`<h1>Cluster</h1>
-    <p>Queues are sharded across groups of nodes. Every node shows all queues.</p>
-    ${groups.map(
-      (group) => html`<section key=${group.group}>
-        <h2>Group ${group.group}</h2>
-        <p>${owned(group)}</p>
-        ${group.silent
-          ? html`<p class="health warn">This group is unreachable. Its queues are unavailable until a majority of its nodes returns.</p>`
-          : html`<${Nodes} members=${group.members} cluster=${cluster} />`}
+    <p>Each queue belongs to one shard. Every node shows all queues.</p>
+    ${shards.map(
+      (shard) => html`<section key=${shard.group}>
+        <h2>Shard ${shard.group}</h2>
+        <p>${owned(shard)}</p>
+        ${shard.silent
+          ? html`<p class="health warn">This shard is unreachable. Its queues are unavailable until a majority of its nodes returns.</p>`
+          : html`<${MemoryLine} memory=${shard.memory} /><${Nodes} members=${shard.members} cluster=${cluster} />`}
       </section>`,
     )}`;
 }
 
-/** @param {import('../types.js').Group} group */
-function owned({ group, queues }) {
+/** @param {import('../types.js').Shard} shard */
+function owned({ group: number, queues }) {
   const names = queues.map((name, i) => html`${i > 0 && ', '}<code>${name}</code>`);
-  if (group > 0) return queues.length > 0 ? html`Owns the queues ${names}.` : 'Owns no queues.';
-  return html`Owns all queues not assigned to another group${queues.length > 0 && html`, and ${names}`}.`;
+  if (number > 0) return queues.length > 0 ? html`Owns the queues ${names}.` : 'Owns no queues.';
+  return html`Owns all queues not assigned to another shard${queues.length > 0 && html`, and ${names}`}.`;
 }
 
-/** The nodes of one group. @param {{members: Member[], cluster: Cluster}} props */
+/** The nodes of one shard. @param {{members: Member[], cluster: Cluster}} props */
 function Nodes({ members, cluster }) {
   const links = new Map(otherNodes(cluster).map(({ name, href }) => [name, href]));
   const voters = members.filter((member) => member.voter);
@@ -110,6 +84,6 @@ function Advice({ members }) {
   const absent = members.filter((member) => !member.present);
   return html`<h2>What to do</h2>
     <p>Restart the node. It rejoins automatically, even with an empty disk. If it is permanently lost, remove it through another
-      node of its group and add a new one:</p>
+      node of its shard and add a new one:</p>
     <${Command} text=${absent.map(({ name }) => `trellis member remove ${name}`).join('\n')} />`;
 }

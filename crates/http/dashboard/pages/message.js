@@ -1,9 +1,10 @@
 // One message, live or finished: its state, its timeline and its body.
 
 import { request, at, problemOf } from '../api.js';
+import { FullError } from '../errors.js';
 import { useLive } from '../live.js';
 import { Act, Fault, Moment } from '../parts.js';
-import { go, to } from '../route.js';
+import { go, route, to } from '../route.js';
 import { bytes, count } from '../text.js';
 import { html, useRef, useState } from '../ui.js';
 import { Body } from './body.js';
@@ -12,6 +13,7 @@ import { StateDetails, LABELS, StateTag, Tags, isDeadLetter, verbs } from './mes
 import { Resend } from './resend.js';
 import { Send } from './send.js';
 import { TimelineTable, capitalize } from './timeline.js';
+import { listLink } from './triage.js';
 
 /** @typedef {import('../types.js').Message} Message */
 /** @typedef {import('../types.js').Timeline} Timeline */
@@ -30,7 +32,7 @@ async function load(name, id, signal) {
   try {
     return await request('GET', at`/messages/${id}`, { signal, bodies: 2 });
   } catch (error) {
-    // During an upgrade, the message's group may not have timelines yet.
+    // During an upgrade, the message's shard may not have timelines yet.
     if (!name || problemOf(error).code !== 'route_not_found') throw error;
     const message = await request('GET', at`/queues/${name}/messages/${id}`, { signal, bodies: 1 });
     return { id, status: 'live', summary: '', message: { queue: name, ...message }, attempts: [], missing_attempts: 0, exits: [] };
@@ -73,16 +75,18 @@ export function MessagePage({ name, id, cluster, managed }) {
   const message = last.current && seenFrom(last.current, name);
   const queue = message?.queue ?? '';
   const state = data.status === 'live' ? message?.state : undefined;
-  const list = to(['queues', queue, 'messages'], { state: message?.state ?? '' });
+  const list = listLink(name ?? queue, message?.state);
+  const listName = route.value.query.has('from') ? 'Search results' : message && isDeadLetter(message) ? 'Dead letters' : 'Messages';
   const plan = (/** @type {import('./change.js').Verb} */ verb) =>
     setChange(message && state && { queue, verb, state, chosen: [message], filter: new URLSearchParams() });
-  const close = () => {
+  const closed = (/** @type {boolean} */ isChanged) => {
     setChange(undefined);
-    if (change?.verb === 'retry') again();
-    else if (change) go(to(['queues', change.queue, 'messages'], { state: change.state }));
+    if (!isChanged || !change) return;
+    if (change.verb === 'retry') again();
+    else go(listLink(name ?? change.queue, change.state));
   };
   const isEditable = managed && queue === name && message?.body !== undefined;
-  return html`${name && state && html`<p class="way"><a href=${list}>${state === 'dead' ? 'Dead letters' : 'Messages'}</a></p>`}
+  return html`${name && (state || route.value.query.size > 0) && html`<p class="way"><a href=${list}>${listName}</a></p>`}
     <div class="title">
       <h2>${data.id}</h2>
       ${data.status === 'gap' ? html`<span class="tag warn">outcome unknown</span>` : html`<${StateTag} message=${message} />`}
@@ -101,24 +105,27 @@ export function MessagePage({ name, id, cluster, managed }) {
     ${message?.finished?.has_body === false
       ? html`<p class="quiet">History did not keep the body (${bytes(message.body_bytes)}).</p>`
       : message && html`<${Body} message=${message} />`}
-    ${change && html`<${Change} plan=${change} close=${close} />`}
+    ${change && html`<${Change} plan=${change} closed=${closed} />`}
     ${open === 'edit' && html`<${Send} name=${queue} like=${message} close=${() => setOpen('')} />`}
     ${open === 'resend' && html`<${Resend} name=${queue} id=${data.id} close=${() => setOpen('')} />`}`;
 }
 
 /** @param {{message: Message, name?: string, cluster?: Cluster}} props */
 function Facts({ message, name, cluster }) {
-  const { queue = '', state, died, failures_left: left } = message;
+  const { queue = '', state, died, error, failures_left: left } = message;
+  const { traceparent: trace, ...labels } = message.labels ?? {};
   const isDead = isDeadLetter(message);
   return html`<dl>
     ${queue !== name && html`<dt>Queue</dt><dd><a href=${to(['queues', queue])}>${queue}</a></dd>`}
-    <dt>Status</dt><dd><${StateDetails} message=${message} cluster=${cluster} /></dd>
+    <dt>Status</dt><dd><${StateDetails} message=${{ ...message, error: undefined }} cluster=${cluster} /></dd>
+    ${error && html`<dt>Last error</dt><dd><${FullError} error=${error} open /></dd>`}
     <dt>Sent</dt><dd><${Moment} at=${message.sent_at} /></dd>
     <dt>Deliveries</dt><dd>${count(message.attempt)}</dd>
     <dt>Failures</dt>
     <dd>${count(isDead && died ? died.failures : message.failures)}${left !== undefined && !isDead && ` (retries left: ${count(left)})`}</dd>
     <dt>Priority</dt><dd>${count(message.priority)}</dd>
-    ${(message.key || message.labels) && html`<dt>Key and labels</dt><dd><${Tags} name=${queue} state=${state} message=${message} /></dd>`}
+    ${(message.key || Object.keys(labels).length > 0) && html`<dt>Key and labels</dt><dd><${Tags} name=${queue} state=${state} message=${message} /></dd>`}
+    ${trace && html`<dt>Trace</dt><dd><a href=${to(['queues', queue, 'search'], { 'label.traceparent': trace })}><code>${trace}</code></a></dd>`}
     ${message.attributes && html`<dt>SQS attributes</dt>
     <dd>${Object.entries(message.attributes).map(([key, { type, value }]) => html`<div>${key} (${type}): <code title=${value}>${value.length > 200 ? `${value.slice(0, 200)}…` : value}</code></div>`)}</dd>`}
     ${died && html`<dt>Source queue</dt><dd><a href=${to(['queues', died.queue])}>${died.queue}</a>, <${Moment} at=${died.at} /></dd>`}

@@ -1,14 +1,17 @@
 // Lists the messages of a queue in one state. The filter is part of the URL.
 
 import { request, at, now } from '../api.js';
+import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
-import { Act, Empty, Fault, Moment, dateTime } from '../parts.js';
+import { Act, Empty, Fault, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { DASH, bytes, count, plural, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { preview } from './body.js';
 import { Causes } from './causes.js';
 import { Change } from './change.js';
+import { backlog, deadLetters } from './status.js';
+import { messageLink, useRows } from './triage.js';
 import { holder } from './worker.js';
 
 /** @typedef {import('../types.js').Message} Message */
@@ -42,85 +45,112 @@ export function verbs(state, messages) {
   return [...(isElsewhere ? /** @type {const} */ (['redrive']) : []), ...(VERBS[state] ?? [])];
 }
 
+/** A list with the newest first reads pages for at most this long, and shows this many messages. */
+const NEWEST_MS = 5_000;
+const NEWEST_SHOWN = 100;
+
+/**
+ * @param {string} name
+ * @param {URLSearchParams} query
+ * @param {AbortSignal} signal
+ * @returns {Promise<Messages & {note?: string}>}
+ */
+async function load(name, query, signal) {
+  const { order, ...params } = Object.fromEntries(query);
+  /** @type {(more: Record<string, string>) => Promise<Messages>} */
+  const list = (more) => request('GET', `${at`/queues/${name}/messages`}?${new URLSearchParams({ ...params, ...more })}`, { signal, bodies: 3 });
+  if (order !== 'newest') return list({ limit: '50' });
+  // The API lists only the oldest first. The sort is stable, so messages without a time of death end up reversed.
+  const diedAt = (/** @type {Message} */ { died }) => (died ? Date.parse(died.at) : 0);
+  const deadline = Date.now() + NEWEST_MS;
+  let [messages, matches, examined, next] = [/** @type {Message[]} */ ([]), 0, 0, ''];
+  do {
+    const page = await list(next ? { cursor: next } : {});
+    messages = [...page.messages.reverse(), ...messages].sort((a, b) => diedAt(b) - diedAt(a)).slice(0, NEWEST_SHOWN);
+    [matches, examined, next] = [matches + page.messages.length, examined + page.examined, page.next ?? ''];
+  } while (next && Date.now() < deadline);
+  if (next) return { messages, examined, next, note: `These are the newest of ${count(matches)}. Newer ones are on the next page.` };
+  return { messages, examined, note: matches > messages.length ? `Showing the newest ${messages.length} of ${count(matches)}.` : undefined };
+}
+
 /** @param {{name: string, cluster?: Cluster, queue?: import('../types.js').Queue}} props */
 export function MessagesPage({ name, cluster, queue }) {
   const { query } = route.value;
-  const state = /** @type {State} */ (query.get('state') ?? 'ready');
+  // The API lists the dead letters in a dead-letter queue as ready. They count as dead, and are shown as such unless the
+  // queue also has messages of its own.
+  const held = queue?.ready_dead_letters ?? 0;
+  const holdsOnly = queue !== undefined && held > 0 && backlog(queue) === 0 && deadLetters(queue) === held;
+  const wanted = /** @type {State} */ (query.get('state') ?? 'ready');
+  const state = holdsOnly && wanted === 'dead' ? 'ready' : wanted;
+  const tab = holdsOnly && state === 'ready' ? 'dead' : state;
   const asked = new URLSearchParams(query);
   asked.set('state', state);
   const about = `${name}?${asked}`;
   const [chosen, setChosen] = useState(/** @type {Map<string, Message>} */ (new Map()));
   const [change, setChange] = useState(/** @type {import('./change.js').Plan | undefined} */ (undefined));
-  const { data, problem, again } = useLive(
-    (stop) =>
-      /** @type {Promise<Messages>} */ (request('GET', `${at`/queues/${name}/messages`}?${asked}&limit=50`, { signal: stop, bodies: 3 })),
-    about,
-    { hold: chosen.size > 0 || change !== undefined },
-  );
+  const { data, problem, again } = useLive((stop) => load(name, asked, stop), about, {
+    every: asked.has('order') ? 30_000 : 2_000,
+    hold: chosen.size > 0 || change !== undefined,
+  });
   useEffect(() => setChosen(new Map()), [about]);
   const filter = new URLSearchParams(asked);
-  filter.delete('state');
-  filter.delete('cursor');
+  for (const part of ['state', 'cursor', 'order']) filter.delete(part);
   const plan = (/** @type {import('./change.js').Verb} */ verb) =>
     setChange({ queue: name, verb, state, chosen: chosen.size ? [...chosen.values()] : undefined, filter });
   const planCause = (/** @type {import('./change.js').Verb} */ verb, /** @type {string} */ cause) =>
     setChange({ queue: name, verb, state, filter: new URLSearchParams({ cause }) });
   const [changes, setChanges] = useState(0);
-  const close = () => {
-    setChanges(changes + 1);
+  const closed = (/** @type {boolean} */ isChanged) => {
     setChange(undefined);
+    if (!isChanged) return;
+    setChanges(changes + 1);
     setChosen(new Map());
     again();
   };
+  const counts = queue && { ready: backlog(queue), delayed: queue.delayed, in_flight: queue.in_flight, dead: deadLetters(queue) };
   const inState = (/** @type {State} */ other) => to(['queues', name, 'messages'], { ...Object.fromEntries(filter), reason: '', state: other });
   const whose = chosen.size ? plural(chosen.size, 'selected message') : filter.size ? 'all matches' : 'all messages';
   return html`<nav class="states" aria-label="State">
-      ${STATES.map(([its, text]) => html`<a href=${inState(its)} aria-current=${its === state ? 'true' : undefined}>${text}</a>`)}
+      ${STATES.filter(([its]) => !holdsOnly || its !== 'ready').map(([its, text]) => html`<a href=${inState(its)} aria-current=${its === tab ? 'true' : undefined}>${text} <span class="count">${count(counts?.[its])}</span></a>`)}
     </nav>
-    ${state === 'dead' && filter.size === 0 && html`<${Causes} key=${changes} name=${name} act=${planCause} />`}
-    <${Filter} name=${name} asked=${asked} messages=${data?.messages ?? []} />
+    ${held > 0 && !holdsOnly && html`<p class="quiet">${plural(held, 'dead letter')} of other queues can be found among the <a href=${inState('ready')}>ready messages</a>.</p>`}
+    <div>${tab === 'dead' && filter.size === 0 && html`<${Causes} name=${name} state=${state} changes=${changes} act=${planCause} />`}</div>
+    <${Filter} name=${name} isDead=${tab === 'dead'} asked=${asked} messages=${data?.messages ?? []} />
     <${Fault} problem=${problem} again=${again} />
-    ${data?.messages.length
+    <div>${data?.messages.length
       ? html`<div class="bulk">
             <span>Apply to ${whose}:</span>
             ${verbs(state, data.messages).map((verb) => html`<${Act} kind=${verb === 'delete' ? 'danger small' : 'small'} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
             ${chosen.size > 0 && html`<button type="button" class="small" onClick=${() => setChosen(new Map())}>Clear selection</button>`}
           </div>
-          <${List} name=${name} state=${state} messages=${data.messages} cluster=${cluster} chosen=${chosen} choose=${setChosen} />`
+          <${List} name=${name} state=${tab} messages=${data.messages} cluster=${cluster} chosen=${chosen} choose=${setChosen} />`
       : data && html`<${Nothing} state=${state} data=${data} filter=${filter} name=${name} managed=${queue?.managed} />`}
     ${data &&
     html`<p class="pages">
       ${asked.get('cursor') && html`<a href=${to(['queues', name, 'messages'], { ...Object.fromEntries(asked), cursor: '' })}>First page</a>`}
       ${data.next && html`<a href=${to(['queues', name, 'messages'], { ...Object.fromEntries(asked), cursor: data.next })}>Next page</a>`}
+      ${data.note && html`<span>${data.note}</span>`}
       ${filter.size > 0 && html`<span>${plural(data.examined, 'message')} scanned for this page</span>`}
-    </p>`}
-    ${change && html`<${Change} plan=${change} close=${close} />`}`;
+    </p>`}</div>
+    ${change && html`<${Change} plan=${change} closed=${closed} />`}`;
 }
 
 /** @type {Record<import('./change.js').Verb, string>} */
 export const LABELS = { retry: 'Retry…', redrive: 'Redrive…', move: 'Move…', delete: 'Delete…' };
 
-/** @param {{name: string, asked: URLSearchParams, messages: Message[]}} props */
-function Filter({ name, asked, messages }) {
+const REASONS = { '': 'any', attempts: 'retries exhausted', rejected: 'rejected by a worker' };
+const ORDERS = { '': 'oldest first', newest: 'newest first' };
+
+/** @param {{name: string, isDead: boolean, asked: URLSearchParams, messages: Message[]}} props */
+function Filter({ name, isDead, asked, messages }) {
   const labels = [...asked].filter(([part]) => part.startsWith('label.'));
   const keys = new Set(messages.flatMap((message) => message.key ?? []));
-  const known = new Set(messages.flatMap((message) => Object.entries(message.labels ?? {}).map((label) => label.join('='))));
-  const isDead = asked.get('state') === 'dead';
-  const filter = (/** @type {any} */ event) => {
-    event.preventDefault();
-    const form = new FormData(event.target);
-    const text = (/** @type {string} */ field) => String(form.get(field) ?? '').trim();
-    const next = new URLSearchParams(labels);
-    next.set('state', asked.get('state') ?? '');
-    next.set('key', text('key'));
-    next.set('reason', text('reason'));
-    next.set('error', text('error'));
-    next.set('cause', asked.get('cause') ?? '');
-    if (text('minutes')) next.set('older_s', String(Math.round(Number(text('minutes')) * 60)));
-    const [label, ...value] = text('label').split('=');
-    if (label) next.set(`label.${label}`, value.join('='));
-    event.target.elements.label.value = '';
-    go(to(['queues', name, 'messages'], next));
+  const known = new Set(messages.flatMap((message) => labelsOf(message).map((label) => label.join('='))));
+  const filter = (/** @type {Record<string, string>} */ { label, minutes: age, ...fields }) => {
+    const [labelName, ...value] = label.split('=');
+    const kept = { state: asked.get('state') ?? '', cause: asked.get('cause') ?? '', ...Object.fromEntries(labels) };
+    const older = age && String(Math.round(Number(age) * 60));
+    go(to(['queues', name, 'messages'], { ...kept, ...fields, older_s: older, ...(label && { [`label.${labelName}`]: value.join('=') }) }));
   };
   const without = (/** @type {string} */ part) => {
     const next = new URLSearchParams(asked);
@@ -129,25 +159,18 @@ function Filter({ name, asked, messages }) {
     return to(['queues', name, 'messages'], next);
   };
   const minutes = asked.get('older_s') ? String(Number(asked.get('older_s')) / 60) : '';
-  return html`<form class="filter" role="search" key=${asked.toString()} onSubmit=${filter}>
-    <label>Key <input name="key" list="keys" defaultValue=${asked.get('key') ?? ''} /></label>
+  return html`<${QueryForm} submit=${filter}>
+    <label>Key <input name="key" size="12" list="keys" defaultValue=${asked.get('key') ?? ''} /></label>
     <datalist id="keys">${[...keys].map((key) => html`<option value=${key} />`)}</datalist>
-    <label>Label <input name="label" list="labels" placeholder="name=value" pattern="[^=]+=.*" /></label>
+    <label>Label <input name="label" size="12" list="labels" placeholder="name=value" pattern="[^=]+=.*" /></label>
     <datalist id="labels">${[...known].map((label) => html`<option value=${label} />`)}</datalist>
-    <label>Error contains <input name="error" maxlength="200" defaultValue=${asked.get('error') ?? ''} /></label>
+    <label>Error contains <input name="error" size="14" maxlength="200" defaultValue=${asked.get('error') ?? ''} /></label>
     <label>Older than <input name="minutes" type="number" min="0" step="any" size="5" placeholder="minutes" defaultValue=${minutes} /></label>
-    ${isDead &&
-    html`<label>Reason
-      <select name="reason" defaultValue=${asked.get('reason') ?? ''}>
-        <option value="">any</option>
-        <option value="attempts" selected=${asked.get('reason') === 'attempts'}>retries exhausted</option>
-        <option value="rejected" selected=${asked.get('reason') === 'rejected'}>rejected by a worker</option>
-      </select>
-    </label>`}
+    ${isDead && html`<${QuerySelect} label="Reason" name="reason" options=${REASONS} /><${QuerySelect} label="Order" name="order" options=${ORDERS} submits />`}
     <button>Filter</button>
     ${labels.map(([part, value]) => html`<a class="tag" href=${without(part)} title="Remove this filter">${part.slice(6)}=${value} ✕</a>`)}
     ${asked.has('cause') && html`<a class="tag" href=${without('cause')} title="Remove this filter">${asked.get('cause')} ✕</a>`}
-  </form>`;
+  <//>`;
 }
 
 /**
@@ -155,6 +178,7 @@ function Filter({ name, asked, messages }) {
  *   choose: (chosen: Map<string, Message>) => void}} props
  */
 function List({ name, state, messages, cluster, chosen, choose }) {
+  const rows = useRows(messages);
   const isAll = messages.every((message) => chosen.has(message.id));
   const all = () => choose(isAll ? new Map() : new Map(messages.map((message) => [message.id, message])));
   const one = (/** @type {Message} */ message) => {
@@ -171,13 +195,13 @@ function List({ name, state, messages, cluster, chosen, choose }) {
         <th scope="col">${HEADINGS[state]}</th>
       </tr>
     </thead>
-    <tbody>
+    <tbody ...${rows}>
       ${messages.map(
         (message) => html`<tr key=${message.id}>
           <td><input type="checkbox" aria-label=${`Select ${message.id}`} checked=${chosen.has(message.id)} onChange=${() => one(message)} /></td>
           <th scope="row">
-            <a href=${to(['queues', name, 'messages', message.id])}>${message.id}</a>
-            <${Tags} name=${name} state=${state} message=${message} />
+            <a href=${messageLink(name, message.id)}>${message.id}</a>
+            <${Tags} name=${name} state=${state} message=${message} within=${route.value.query} />
             <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}; open the message to view it`}</code>
           </th>
           <td class="sent"><${Moment} at=${message.sent_at} /></td>
@@ -191,13 +215,19 @@ function List({ name, state, messages, cluster, chosen, choose }) {
 /** @type {Record<State, string>} */
 const HEADINGS = { ready: 'Failures', delayed: 'Ready', in_flight: 'Worker', dead: 'Reason' };
 
-/** @param {{name: string, state?: State, message: Message}} props Without a state, the tags link to a search of all states. */
-export function Tags({ name, state, message }) {
+/** The labels without the trace context, which is long and differs for every message. @param {Message} message */
+const labelsOf = (message) => Object.entries(message.labels ?? {}).filter(([label]) => label !== 'traceparent');
+
+/**
+ * Each tag narrows the filter `within`. Without a state, the tags link to a search of all states.
+ * @param {{name: string, state?: State, message: Message, within?: URLSearchParams}} props
+ */
+export function Tags({ name, state, message, within }) {
   const only = (/** @type {string} */ part, /** @type {string} */ value) =>
-    state ? to(['queues', name, 'messages'], { state, [part]: value }) : to(['queues', name, 'search'], { [part]: value });
+    to(['queues', name, state ? 'messages' : 'search'], { ...Object.fromEntries(within ?? []), ...(state && { state }), cursor: '', [part]: value });
   const { key } = message;
   return html`${key && html`<a class="tag" href=${only('key', key)} title="Filter by this key">${key}</a>`}
-  ${Object.entries(message.labels ?? {}).map(
+  ${labelsOf(message).map(
     ([label, value]) => html`<a class="tag" href=${only(`label.${label}`, value)} title="Filter by this label">${label}=${value}</a>`,
   )}`;
 }
@@ -209,7 +239,7 @@ export function Tags({ name, state, message }) {
 export function StateDetails({ message, cluster }) {
   const { state, failures, error, died, finished } = message;
   const failed = failures > 0 && plural(failures, 'failure');
-  const why = error && html`<span class="error">${error}</span>`;
+  const why = html`<${BriefError} error=${error} />`;
   if (finished) return html`${outcome(finished)} <${Moment} at=${finished.at} />${failed && `, after ${failed}`} ${finished.outcome !== 'done' && why}`;
   if (state === 'delayed') return html`in ${span((message.ready_in_ms ?? 0) / 1_000)} ${failed && html`after ${failed}`} ${why}`;
   if (state === 'in_flight') {

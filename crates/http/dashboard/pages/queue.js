@@ -1,22 +1,23 @@
 // The page of one queue or plain tube: its overview, tabs and actions.
 
 import { request, at, problemOf } from '../api.js';
+import { brief } from '../errors.js';
 import { useLive } from '../live.js';
-import { Act, Dialog, Fault, Field, Tile, notify } from '../parts.js';
+import { Act, Dialog, Fault, Field, Moment, Tile, notify } from '../parts.js';
 import { go, to } from '../route.js';
 import { bytes, count, pauseLeft, rate, plural, span } from '../text.js';
 import { html, useState } from '../ui.js';
 import { ConsumerLine } from './consumer.js';
-import { History } from './history.js';
+import { History, Totals } from './history.js';
 import { KeysPage } from './keys.js';
 import { MessagePage } from './message.js';
 import { MessagesPage } from './messages.js';
 import { Percentiles } from './percentiles.js';
-import { setPaused } from './queues.js';
+import { setPaused } from './queue_table.js';
 import { SearchPage } from './search.js';
 import { Send } from './send.js';
 import { SettingsPage } from './settings.js';
-import { deadLetters } from './status.js';
+import { StatusTag, backlog, deadLetters, tone } from './status.js';
 import { WorkersPage } from './workers.js';
 
 /** @typedef {import('../types.js').Stats} Stats */
@@ -37,11 +38,11 @@ export function QueuePage({ name, rest, cluster }) {
     ${problem?.code === 'queue_not_found' && !queue
       ? html`<${Fault} problem=${problem} again=${again} />`
       : html`<nav class="tabs" aria-label=${name}>
-          ${tab('', 'Overview')}${tab('messages', 'Messages', { state: queue?.buried ? 'dead' : 'ready' })}${tab('search', 'Search')}
+          ${tab('', 'Overview')}${tab('messages', 'Messages', { state: queue && deadLetters(queue) ? 'dead' : 'ready' })}${tab('search', 'Search')}
           ${tab('workers', 'Workers')}${queue?.managed && tab('keys', 'Keys')}${tab('settings', 'Settings')}
         </nav>
         <${Fault} problem=${problem} again=${again} />
-        ${page === 'messages' && !id && html`<${MessagesPage} name=${name} cluster=${cluster} queue=${queue} />`}
+        ${page === 'messages' && !id && (queue || problem) && html`<${MessagesPage} name=${name} cluster=${cluster} queue=${queue} />`}
         ${page === 'messages' && id && html`<${MessagePage} key=${id} name=${name} id=${id} cluster=${cluster} managed=${queue?.managed} />`}
         ${page === 'search' && html`<${SearchPage} name=${name} cluster=${cluster} />`}
         ${page === 'workers' && html`<${WorkersPage} queue=${name} />`}
@@ -70,7 +71,8 @@ function Heading({ name, queue, again }) {
       <h1>${name}</h1>
       ${queue && !queue.managed && html`<span class="tag" title="A plain beanstalkd tube, without a queue policy">tube</span>`}
       ${queue && isPaused && html`<span class="tag warn">${pauseLeft(queue.pause_left_s)}</span>`}
-      ${queue?.settings?.closed && html`<span class="tag warn">closed</span>`}
+      <${StatusTag} status=${queue?.status} />
+      ${queue?.settings?.closed && queue.status?.code !== 'closed' && html`<span class="tag warn">closed</span>`}
       ${queue &&
       html`<span class="buttons">
         ${queue.managed && html`<${Act} kind="first" needs="produce" does=${() => setOpen('send')}>Send a message<//>`}
@@ -85,25 +87,34 @@ function Heading({ name, queue, again }) {
 
 /** @param {{stats: Stats}} props */
 function Overview({ stats: { queue, totals, per_minute: rates, wait, run } }) {
-  const { name, settings, status } = queue;
+  const { name, settings, status, last_failure: last } = queue;
   const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
   const dead = deadLetters(queue);
-  return html`${status && html`<p class=${status.needs_attention ? 'health warn' : 'health'}>${status.detail}</p>`}
+  const lost = (/** @type {'dropped' | 'expired'} */ state, /** @type {string} */ hint) =>
+    Boolean(totals?.[state]) &&
+    html`<${Tile} label=${`${state} in all`} value=${count(totals?.[state])} tone="bad" hint=${hint} href=${settings?.history_s && to(['queues', name, 'search'], { state })} />`;
+  return html`${status && html`<p class=${`health ${tone(status)}`}>${brief(status.detail, Infinity)}</p>`}
     <ul class="tiles">
-      <${Tile} label="ready" value=${count(queue.ready)} href=${inState('ready')} hint="Waiting for a worker" />
+      ${lost('dropped', 'Discarded after their last failure, since the queue was created')}
+      ${lost('expired', 'Discarded by retention, since the queue was created')}
+      <${Tile} label="ready" value=${count(backlog(queue))} href=${inState('ready')} hint="Waiting for a worker" />
       <${Tile} label="delayed" value=${count(queue.delayed)} href=${inState('delayed')} hint="Scheduled for later delivery" />
       <${Tile} label="in flight" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Being processed by workers" />
       <${Tile} label="dead letters" value=${count(dead)} href=${inState('dead')} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
       <${Tile} label="consumers waiting" value=${count(queue.waiting)} hint="Workers and webhook senders" />
-      <${Tile} label="longest wait" value=${span(queue.oldest_age_s)} hint="Age of the oldest ready message" />
+      <${Tile} label="longest wait" value=${span(backlog(queue) ? queue.oldest_age_s : null)} hint="How long a ready message has been waiting" />
       <${Tile} label="total body size" value=${bytes(queue.bytes)} />
     </ul>
+    ${last &&
+    html`<p class="wrap">Latest failure: <a href=${to(['queues', name, 'messages', last.message_id])}>${last.message_id}</a>,${' '}
+      <${Moment} at=${last.at} /> <span class="error">${last.error}</span></p>`}
     <${ConsumerLine} queue=${queue} />
     ${settings?.dead_letter_queue &&
     html`<p>Messages that exhaust their retries move to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
       <a href=${inState('dead')}>View dead letters</a></p>`}
     ${queue.managed
-      ? html`<${Percentiles} wait=${wait} run=${run} />
+      ? html`<${History} name=${name} />
+          <${Percentiles} wait=${wait} run=${run} />
           <h2>Rate per minute (5-minute average)</h2>
           <ul class="tiles">
             <${Tile} label="sent" value=${rate(rates?.sent)} />
@@ -112,7 +123,7 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run } }) {
             <${Tile} label="failed" value=${rate(rates?.failed)} />
             <${Tile} label="dead" value=${rate(rates?.died)} />
           </ul>
-          <${History} name=${name} totals=${totals} />`
+          <${Totals} totals=${totals} />`
       : html`<section class="empty">
           <p>This is a plain beanstalkd tube. Convert it to a managed queue to add statistics, retries and dead letters. Its
             workers need no changes.</p>

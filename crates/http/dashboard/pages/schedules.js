@@ -2,6 +2,7 @@
 
 import { request, at, problemOf } from '../api.js';
 import { inWords } from '../cron.js';
+import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
 import { Act, Command, Dialog, Fault, Missing, Moment, notify } from '../parts.js';
 import { route, to } from '../route.js';
@@ -33,7 +34,7 @@ export function SchedulesPage() {
       <${Act} kind="first" queue="*" does=${() => setForm({})}>New schedule<//>
     </div>
     <${Fault} problem=${problem} again=${again} />
-    <${Missing} groups=${data?.silent_groups} />
+    <${Missing} shards=${data?.silent_groups} />
     ${data?.schedules.length === 0 && !cursor && html`<${First} />`}
     ${data &&
     data.schedules.length > 0 &&
@@ -81,17 +82,27 @@ function Row({ schedule, again, edit, remove }) {
       ${name} ${paused && html`<span class="tag warn">paused</span>`}
       <${Rule} schedule=${schedule} />
     </th>
-    <td>
-      <span class="before">to </span><a href=${to(['queues', queue])}>${queue.startsWith(WEBHOOK_QUEUE_PREFIX) ? 'a webhook' : queue}</a>
+    <td class="wrap">
+      <span class="before">to </span><a href=${to(['queues', queue])}>${queue.startsWith(WEBHOOK_QUEUE_PREFIX) ? html`<${Receiver} queue=${queue} />` : queue}</a>
     </td>
     <td><${Next} times=${next} zone=${schedule.zone} empty=${paused ? 'none while paused' : 'none (finished)'} /></td>
     <td><span class="before">last: </span><${Last} schedule=${schedule} />
-      ${schedule.error && html`<div><span class="tag warn">failing</span> ${schedule.error}</div>`}</td>
+      <div><${BriefError} error=${schedule.error} /></div></td>
     <td class="actions">
       ${button('Run now', run, { hint: 'Send the message now, without changing the schedule' })}${button(paused ? 'Resume' : 'Pause', togglePause)}
       ${button('Edit…', edit)}${button('Remove…', remove, { kind: 'danger' })}
     </td>
   </tr>`;
+}
+
+/** The URL of a webhook schedule, without its query, which may hold a secret. @param {{queue: string}} props */
+function Receiver({ queue }) {
+  const { data } = useLive(
+    (stop) => /** @type {Promise<import('../types.js').Queue>} */ (request('GET', at`/queues/${queue}`, { signal: stop })),
+    queue,
+    { every: 30_000 },
+  );
+  return data?.consumer?.url?.split('?')[0] ?? queue;
 }
 
 /** Shows when a schedule runs, in English if possible. @param {{schedule: Schedule}} props */
@@ -102,10 +113,12 @@ function Rule({ schedule: { cron, zone, at: once } }) {
 }
 
 /** @param {{schedule: Schedule}} props */
-function Last({ schedule: { last_at: when, last_status: status, last_missed: missed } }) {
-  if (!when) return html`<span class="quiet">never</span>`;
+function Last({ schedule: { last_at: when, last_status: status, last_missed: missed, error } }) {
+  const failing = (error || status === 'failed') && html`<span class="tag bad">failing</span>`;
+  if (!when) return failing || html`<span class="quiet">never</span>`;
   const before = missed ? html` <span class="tag warn" title="The cluster had no majority, or the queue was full">${plural(missed, 'earlier run')} missed</span>` : '';
-  return html`${status === 'skipped' ? html`<span class="tag warn" title="The cluster had no majority, or the queue was full">skipped</span>` : 'sent'} <${Moment} at=${when} />${before}`;
+  const result = status === 'skipped' ? html`<span class="tag warn" title="The cluster had no majority, or the queue was full">skipped</span>` : 'sent';
+  return html`${failing || result} <${Moment} at=${when} />${before}`;
 }
 
 function First() {

@@ -1,16 +1,17 @@
 // Finds the messages of a queue in any state, including finished ones. The query is part of the URL.
 
-import { Empty, Fault, Moment, dateTime } from '../parts.js';
+import { Empty, Fault, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { bytes, count, plural } from '../text.js';
 import { html, useLayoutEffect, useRef } from '../ui.js';
 import { preview } from './body.js';
 import { StateDetails, StateTag, Tags } from './messages.js';
 import { useSearch } from './scan.js';
+import { messageLink, useRows } from './triage.js';
 
 /** @typedef {import('../types.js').Cluster} Cluster */
 
-const STATES = { '': 'any', finished: 'finished', in_flight: 'in flight', ready: 'ready', delayed: 'delayed', dead: 'dead' };
+const STATES = { '': 'any', in_flight: 'in flight', ready: 'ready', delayed: 'delayed', dead: 'dead', finished: 'finished', dropped: 'dropped', expired: 'expired' };
 
 /** @param {{name: string, cluster?: Cluster}} props */
 export function SearchPage({ name, cluster }) {
@@ -22,7 +23,7 @@ export function SearchPage({ name, cluster }) {
     else go(address);
   };
   const nothing = found?.next ? 'No matches so far. The search is not complete.' : 'No matching messages.';
-  return html`<${Form} key=${query.toString()} query=${query} search=${search} />
+  return html`<${Form} query=${query} search=${search} />
     <${Fault} problem=${problem} again=${resume} />
     ${found?.messages.length
       ? html`<p class="quiet"><${Coverage} name=${name} history=${found.history} /></p>
@@ -41,28 +42,21 @@ function Form({ query, search }) {
   const first = useRef(/** @type {HTMLInputElement | null} */ (null));
   // Browsers honor `autofocus` only once per page load.
   useLayoutEffect(() => first.current?.focus(), []);
-  const submit = (/** @type {any} */ event) => {
-    event.preventDefault();
-    const fields = [...new FormData(event.target)].map(([field, value]) => [field, String(value).trim()]);
-    const { label, ...next } = Object.fromEntries(fields);
+  const submit = (/** @type {Record<string, string>} */ { label, ...next }) => {
     const [labelName, ...value] = label.split('=');
     search(label ? { ...next, [`label.${labelName}`]: value.join('=') } : next);
   };
   const label = [...query].find(([field]) => field.startsWith('label.'))?.join('=').slice('label.'.length);
   const text = (/** @type {string} */ field) => query.get(field) ?? '';
-  return html`<form class="filter" role="search" onSubmit=${submit}>
+  return html`<${QueryForm} submit=${submit}>
     <label>Body contains <input name="text" ref=${first} maxlength="1000" defaultValue=${text('text')} /></label>
     <label>Label <input name="label" size="14" placeholder="name=value" pattern="[^=]+=.+" defaultValue=${label ?? ''} /></label>
     <label>Key <input name="key" size="10" defaultValue=${text('key')} /></label>
     <label>Error contains <input name="error" size="14" maxlength="200" defaultValue=${text('error')} /></label>
     <label>Message ID <input name="id" size="10" defaultValue=${text('id')} /></label>
-    <label>State
-      <select name="state">
-        ${Object.entries(STATES).map(([state, words]) => html`<option value=${state} defaultSelected=${state === text('state')}>${words}</option>`)}
-      </select>
-    </label>
+    <${QuerySelect} label="State" name="state" options=${STATES} />
     <button class="first">Search</button>
-  </form>`;
+  <//>`;
 }
 
 /**
@@ -77,14 +71,15 @@ function Coverage({ name, history: { complete_since: since, suspended } }) {
 
 /** @param {{name: string, messages: import('../types.js').Message[], cluster?: Cluster}} props */
 function Results({ name, messages, cluster }) {
+  const rows = useRows(messages);
   return html`<table class="list messages">
     <thead><tr><th scope="col">Message</th><th scope="col">State</th><th scope="col">Sent</th><th scope="col">Details</th></tr></thead>
-    <tbody>
+    <tbody ...${rows}>
       ${messages.map(
         (message) => html`<tr key=${message.id}>
           <th scope="row">
-            <a href=${to(['queues', name, 'messages', message.id])}>${message.id}</a>
-            <${Tags} name=${name} message=${message} />
+            <a href=${messageLink(name, message.id)}>${message.id}</a>
+            <${Tags} name=${name} message=${message} within=${route.value.query} />
             <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}; ${message.finished?.has_body === false ? 'not kept' : 'open the message to view it'}`}</code>
           </th>
           <td class="state"><${StateTag} message=${message} /></td>

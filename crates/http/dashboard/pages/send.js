@@ -44,7 +44,7 @@ export function Send({ name, close, like }) {
       <//>
       <div class="fields">
         <${Field} label="Delay in seconds"><input type="number" min="0" max="604800" value=${delay} onInput=${input(setDelay)} /><//>
-        <${Field} label="Key" hint="Groups messages for FIFO ordering and fairness."><input maxlength="128" value=${key} onInput=${input(setKey)} /><//>
+        <${Field} label="Key" hint="Ordering and fairness apply per key."><input maxlength="128" value=${key} onInput=${input(setKey)} /><//>
       </div>
       <${Field} label="Labels" hint="One name=value pair per line"><textarea rows="2" spellcheck="false" value=${labels} onInput=${input(setLabels)}></textarea><//>
       ${like && !like.finished && html`<p>The original, ${like.id}, is kept. Delete it if this message replaces it.</p>`}

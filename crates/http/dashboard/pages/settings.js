@@ -231,7 +231,7 @@ async function retentionWarning(name, seconds) {
     const parts = [discards && `${plural(discards, 'message')} now`, soon && `${plural(soon, 'message')} within a minute unless delivered`];
     return discards || soon ? `${start} ${parts.filter(Boolean).join(', and ')}.` : '';
   } catch (error) {
-    // During an upgrade, the queue's group may not have this route yet.
+    // During an upgrade, the queue's shard may not have this route yet.
     if (['unanswered', 'route_not_found'].includes(problemOf(error).code)) return `${start} all older messages, which could not be counted.`;
     throw error;
   }

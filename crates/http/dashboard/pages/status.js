@@ -1,14 +1,19 @@
 // Whether queues are delivering, and if not, why.
 
 import { request } from '../api.js';
+import { brief } from '../errors.js';
 import { useLive } from '../live.js';
 import { to } from '../route.js';
+import { useShowMore } from '../some.js';
 import { html } from '../ui.js';
 
 /** @typedef {import('../types.js').Status} Status */
 /** @typedef {import('../types.js').Summary} Summary */
 
-const SHOWN = 10;
+const SHOWN = 5;
+
+/** The statuses in which work is being lost or is not getting done, the worst first. */
+const SEVERE = ['dropping', 'receiver_stopped', 'receiver_failing', 'failing', 'stalled', 'full'];
 
 /**
  * Ready messages, without the dead letters of other queues.
@@ -16,32 +21,49 @@ const SHOWN = 10;
  */
 export const backlog = ({ ready, ready_dead_letters: dead = 0 }) => ready - dead;
 
-/** Buried messages, and those in a dead-letter queue. Earlier releases report only the former. @param {Summary} queue */
-export const deadLetters = ({ dead = 0, buried }) => Math.max(dead, buried);
+/** Its own dead letters, wherever they are, and those that it holds for other queues. @param {Summary} queue */
+export const deadLetters = ({ dead = 0, buried, ready_dead_letters: held = 0 }) => Math.max(dead, buried) + held;
 
-/** @param {Status} status */
-const label = ({ code }) => code.replaceAll('_', ' ');
-
-/** A pause has a tag of its own. @param {{status?: Status}} props */
-export function StatusTag({ status }) {
-  if (!status || ['active', 'idle', 'paused'].includes(status.code)) return null;
-  return html` <span class=${status.needs_attention ? 'tag warn' : 'tag'} title=${status.detail}>${label(status)}</span>`;
+/** The page that shows why a queue's deliveries fail. @param {Summary} queue */
+export function failuresLink(queue) {
+  const state = queue.dropped_last_hour ? '' : deadLetters(queue) > (queue.ready_dead_letters ?? 0) ? 'dead' : queue.delayed ? 'delayed' : '';
+  return to(['queues', queue.name, ...(state ? ['messages'] : [])], { state });
 }
 
-/** The queues that need attention, the longest wait first. @param {{prefix: string}} props */
-export function Attention({ prefix }) {
-  const query = new URLSearchParams({ needs_attention: 'true', sort: 'oldest', limit: String(SHOWN + 1), prefix });
+/** Matches the queues whose names contain `text`, in any case. @param {string} text */
+export const hasName = (text) => (/** @type {Summary} */ queue) => queue.name.toLowerCase().includes(text.toLowerCase());
+
+/** The CSS class of a status. @param {Status} status */
+export const tone = ({ code, needs_attention: needsAttention }) => (needsAttention ? (SEVERE.includes(code) ? 'bad' : 'warn') : '');
+
+/** @param {{status: Status}} props */
+const Tag = ({ status }) => html`<span class=${`tag ${tone(status)}`} title=${status.detail}>${status.code.replaceAll('_', ' ')}</span>`;
+
+/** A pause has a tag of its own. @param {{status?: Status}} props */
+export const StatusTag = ({ status }) => (status && !['active', 'idle', 'paused'].includes(status.code) ? html` <${Tag} status=${status} />` : null);
+
+/** @param {Summary} queue */
+const rank = ({ status }) => SEVERE.indexOf(status?.code ?? '') + 1 || SEVERE.length + 1;
+
+/** The queues that need attention, in one line each: the worst first, then the longest wait. @param {{prefix?: string, name?: string}} props */
+export function Attention({ prefix = '', name = '' }) {
+  const query = new URLSearchParams({ needs_attention: 'true', sort: 'oldest', prefix });
   const { data } = useLive(
     (stop) => /** @type {Promise<import('../types.js').Queues>} */ (request('GET', `/queues?${query}`, { signal: stop })),
     prefix,
   );
-  if (!data?.queues.length && !data?.silent_groups) return null;
+  const [queues, more] = useShowMore((data?.queues ?? []).filter(hasName(name)).sort((a, b) => rank(a) - rank(b)), SHOWN);
+  if (!queues.length && !data?.silent_groups) return null;
   return html`<section class="health warn attention" aria-label="Needs attention">
     <h2>Needs attention</h2>
     <ul>
-      ${data.queues.slice(0, SHOWN).map(({ name, status }) => html`<li key=${name}><a href=${to(['queues', name])}>${name}</a>: ${status?.detail}</li>`)}
+      ${queues.map(
+        ({ name: its, status }) => html`<li key=${its} class="line">
+          <a href=${to(['queues', its])}>${its}</a>${status && html`<${Tag} status=${status} /><span title=${status.detail}>${brief(status.detail, Infinity)}</span>`}
+        </li>`,
+      )}
     </ul>
-    ${data.queues.length > SHOWN && html`<small>Showing the ${SHOWN} with the longest wait. Filter by name to see others.</small>`}
-    ${data.silent_groups?.map((group) => html`<p>Group ${group} did not report the status of its queues.</p>`)}
+    ${more || (data?.queues.length === 100 && html`<small>Only the 100 with the longest wait are listed.</small>`)}
+    ${data?.silent_groups?.map((shard) => html`<p>Shard ${shard} did not report the status of its queues.</p>`)}
   </section>`;
 }

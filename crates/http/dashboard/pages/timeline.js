@@ -1,5 +1,6 @@
 // The attempts of a message and its moves between queues, in order.
 
+import { FullError } from '../errors.js';
 import { dateTime } from '../parts.js';
 import { useShowMore } from '../some.js';
 import { millis, plural } from '../text.js';
@@ -60,16 +61,21 @@ export function TimelineTable({ timeline, cluster }) {
   </section>`;
 }
 
+const ERROR_CELL_MAX = 48;
+
 /** @param {{step: Step}} props */
 function Row({ step: { at, what, queue, took, worker, status, error } }) {
   // The error of a webhook attempt usually begins with its status.
   const code = status && !error?.includes(`HTTP ${status}`) && `HTTP ${status} `;
   const cell = (/** @type {unknown} */ content, /** @type {string} */ before, kind = 'wrap') =>
     content ? html`<td class=${kind}><span class="before">${before}</span>${content}</td>` : html`<td class="nothing"></td>`;
+  // A long error gets a row of its own, so that it does not squeeze the columns.
+  const isLong = error !== undefined && (error.length > ERROR_CELL_MAX || error.includes('\n'));
+  const why = error && html`<${FullError} error=${error} />`;
   return html`<tr>
-    <th scope="row">${what}</th>
-    <td><time datetime=${at}>${dateTime(at)}</time></td>
-    ${cell(queue, 'in ')}${cell(took, 'for ', 'number')}${cell(worker, 'by ')}
-    ${cell((code || error) && html`${code}<span class="error">${error}</span>`, '')}
-  </tr>`;
+      <th scope="row">${what}</th>
+      <td><time datetime=${at}>${dateTime(at)}</time></td>
+      ${cell(queue, 'in ')}${cell(took, 'for ', 'number')}${cell(worker, 'by ')}${cell(isLong ? code : (code || why) && html`${code}${why}`, '')}
+    </tr>
+    ${isLong && html`<tr class="continued"><td colspan="6">${why}</td></tr>`}`;
 }

@@ -22,7 +22,7 @@ export function WorkersPage({ queue }) {
   const workers = data?.workers ?? [];
   return html`<p>Workers that hold or await messages, longest-running first.</p>
     <${Fault} problem=${problem} again=${again} />
-    <${Missing} groups=${data?.silent_groups} />
+    <${Missing} shards=${data?.silent_groups} />
     ${data && workers.length === 0 && html`<${Empty}>No worker holds or awaits a message.<//>`}
     ${workers.length > 0 &&
     html`<table class="list">

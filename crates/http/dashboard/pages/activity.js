@@ -1,0 +1,72 @@
+// The last hour across all queues: throughput, failures and lost messages.
+
+import { request, at, problemOf } from '../api.js';
+import { to } from '../route.js';
+import { count } from '../text.js';
+import { html } from '../ui.js';
+
+/** @typedef {import('../types.js').Queues} Queues */
+/** @typedef {import('../types.js').Series} Series */
+/** @typedef {import('../types.js').Summary} Summary */
+/** @typedef {{name: string, dropped: number, expired: number}} Loss */
+/** @typedef {{trend?: Queues, failing: Summary[], losses: Loss[], dropped: number}} Activity */
+
+/** The most queues whose own series are read to find their losses. */
+const INSPECTED_MAX = 10;
+const NAMED_MAX = 3;
+
+/**
+ * Lists queues with the series of all of them. Earlier releases refuse this query: such a node yields undefined, and
+ * such a shard is reported as silent.
+ * @param {string} range
+ * @param {AbortSignal} signal
+ * @returns {Promise<Queues | undefined>}
+ */
+export async function loadTrend(range, signal) {
+  try {
+    return await request('GET', `/queues?range=${range}&sort=last_failure&limit=20`, { signal });
+  } catch (error) {
+    if (problemOf(error).status !== 400) throw error;
+    return undefined;
+  }
+}
+
+/** @param {Series | undefined} series @param {'dropped' | 'expired'} part */
+const sum = (series, part) => (series?.steps ?? []).reduce((total, step) => total + step[part], 0);
+
+/** @param {AbortSignal} signal @returns {Promise<Activity>} */
+export async function loadActivity(signal) {
+  /** @type {(query: string) => Promise<Summary[]>} */
+  const list = async (query) => (await request('GET', `/queues?${query}`, { signal })).queues;
+  // The second list also covers the shards and feature levels that do not record the latest failure.
+  const [trend, byFailures] = await Promise.all([loadTrend('1h', signal), list('sort=failures&limit=20')]);
+  const failing = [...new Map([...byFailures, ...(trend?.queues ?? [])].map((queue) => [queue.name, queue])).values()]
+    .filter((queue) => queue.failures_last_hour || queue.dropped_last_hour || (queue.last_failure && queue.last_failure.age_s < 3_600))
+    .sort((a, b) => (a.last_failure?.age_s ?? 3_600) - (b.last_failure?.age_s ?? 3_600));
+  const losses = new Map(failing.map(({ name, dropped_last_hour: dropped = 0 }) => [name, { name, dropped, expired: 0 }]));
+  // Lists do not count expired messages. Expiry needs attention, except where it cleans up a dead-letter queue.
+  const expiring = sum(trend?.series, 'expired') > 0 ? await list('needs_attention=true&sort=oldest') : [];
+  const unknown = [...failing.filter((queue) => queue.dropped_last_hour === undefined), ...expiring.filter((queue) => queue.managed)];
+  const inspect = async (/** @type {Summary} */ { name }) => {
+    const series = await request('GET', at`/queues/${name}/observability`, { signal });
+    losses.set(name, { name, dropped: sum(series, 'dropped'), expired: sum(series, 'expired') });
+  };
+  // A queue may have been deleted meanwhile.
+  await Promise.allSettled(unknown.slice(0, INSPECTED_MAX).map(inspect));
+  const size = (/** @type {Loss} */ loss) => loss.dropped + loss.expired;
+  return { trend, failing, losses: [...losses.values()].filter(size).sort((a, b) => size(b) - size(a)), dropped: sum(trend?.series, 'dropped') };
+}
+
+/** The banner of every page while messages are being lost. @param {{activity?: Activity}} props */
+export function Losses({ activity: { losses, dropped } = { failing: [], losses: [], dropped: 0 } }) {
+  if (losses.length === 0 && dropped === 0) return null;
+  const named = losses.slice(0, NAMED_MAX);
+  const hasMore = losses.length > named.length;
+  const item = (/** @type {Loss} */ loss, /** @type {number} */ i) => {
+    const parts = [loss.dropped && `${count(loss.dropped)} dropped`, loss.expired && `${count(loss.expired)} expired`];
+    return html`${i > 0 && '; '}${parts.filter(Boolean).join(' and ')} in <a href=${to(['queues', loss.name])}>${loss.name}</a>`;
+  };
+  return html`<section class="trouble bad" aria-label="Lost messages">
+    <strong>Messages lost in the last hour:</strong> ${named.length > 0 ? named.map(item) : `${count(dropped)} dropped`}${hasMore && '; and more in other queues'}.
+  </section>`;
+}

@@ -1,0 +1,109 @@
+// The table of queues and plain tubes, and the forms that open a queue or message directly.
+
+import { request, at, problemOf } from '../api.js';
+import { Act, Field, notify } from '../parts.js';
+import { go, to } from '../route.js';
+import { count, pauseLeft, span } from '../text.js';
+import { html, useState } from '../ui.js';
+import { StatusTag, backlog, deadLetters, failuresLink } from './status.js';
+
+/** @typedef {import('../types.js').Summary} Summary */
+
+/**
+ * @param {string} name
+ * @param {boolean} pause
+ */
+export async function setPaused(name, pause) {
+  await request('POST', pause ? at`/queues/${name}/pause` : at`/queues/${name}/resume`);
+  notify(pause ? `Paused ${name}: it accepts messages but delivers none` : `Resumed ${name}`);
+}
+
+/** For a token that can read some queues but not list them. */
+export function ByName() {
+  const [name, setName] = useState('');
+  const open = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    go(to(['queues', name]));
+  };
+  return html`<form class="narrow" onSubmit=${open}>
+    <${Field} label="Open a queue by name">
+      <input required value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} />
+    <//>
+    <button class="first">Open</button>
+  </form>`;
+}
+
+export function ById() {
+  const open = (/** @type {any} */ event) => {
+    event.preventDefault();
+    go(to(['messages', event.target.elements.message.value.trim()]));
+  };
+  return html`<form class="lookup end" onSubmit=${open}>
+    <input name="message" required aria-label="Message ID" placeholder="Message ID" size="10" />
+    <button>Show timeline</button>
+  </form>`;
+}
+
+/** @param {{queues: Summary[], again: () => void}} props */
+export function QueueTable({ queues, again }) {
+  return html`<table class="list">
+    <thead>
+      <tr>
+        <th scope="col">Name</th>
+        <th scope="col" class="number">Ready</th>
+        <th scope="col" class="number">Delayed</th>
+        <th scope="col" class="number">In flight</th>
+        <th scope="col" class="number">Dead</th>
+        <th scope="col" class="number">Failed in 1 h</th>
+        <th scope="col" class="number">Dropped in 1 h</th>
+        <th scope="col" class="number">Consumers waiting</th>
+        <th scope="col" class="number">Longest wait</th>
+        <th scope="col"><span class="hidden">Actions</span></th>
+      </tr>
+    </thead>
+    <tbody>${queues.map((queue) => html`<${Row} key=${queue.name} queue=${queue} again=${again} />`)}</tbody>
+  </table>`;
+}
+
+/** @param {{queue: Summary, again: () => void}} props */
+function Row({ queue, again }) {
+  const { name, failures_last_hour: failures, dropped_last_hour: dropped } = queue;
+  const isPaused = queue.pause_left_s > 0;
+  const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
+  const toggle = async () => {
+    try {
+      await setPaused(name, !isPaused);
+    } catch (error) {
+      notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
+    }
+    again();
+  };
+  const number = (/** @type {string} */ label, /** @type {number} */ value, /** @type {string} */ state) =>
+    html`<td class=${value ? 'number' : 'number nothing'} data-label=${label}>${value ? html`<a href=${inState(state)}>${count(value)}</a>` : '0'}</td>`;
+  return html`<tr>
+    <th scope="row">
+      <a href=${to(['queues', name])}>${name}</a>
+      ${!queue.managed && html` <span class="tag" title="A plain beanstalkd tube, without a queue policy">tube</span>`}
+      ${isPaused && html` <span class="tag warn">${pauseLeft(queue.pause_left_s)}</span>`}
+      <${StatusTag} status=${queue.status} />
+    </th>
+    ${number('ready', backlog(queue), 'ready')}
+    ${number('delayed', queue.delayed, 'delayed')}
+    ${number('in flight', queue.in_flight, 'in_flight')}
+    ${number('dead', deadLetters(queue), 'dead')}
+    <td class=${`number ${failures ? 'error' : 'nothing'}`} data-label="failed" title="Failures in the last hour">
+      ${failures ? html`<a href=${failuresLink(queue)}>${count(failures)}</a>` : count(failures)}
+    </td>
+    <td class=${`number ${dropped ? 'error' : 'nothing'}`} data-label="dropped" title="Messages dropped in the last hour">
+      ${dropped ? html`<a href=${to(['queues', name])}>${count(dropped)}</a>` : count(dropped)}
+    </td>
+    <td class=${queue.waiting ? 'number' : 'number nothing'} data-label="consumers waiting">${count(queue.waiting)}</td>
+    <td class=${backlog(queue) ? 'number' : 'number nothing'} data-label="longest wait">${span(backlog(queue) ? queue.oldest_age_s : null)}</td>
+    <td class="actions">
+      <a href=${to(['queues', name, 'search'])} aria-label=${`Search ${name}`}>Search</a>
+      <${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting messages'}>
+        ${isPaused ? 'Resume' : 'Pause'}<span class="hidden"> ${name}</span>
+      <//>
+    </td>
+  </tr>`;
+}
