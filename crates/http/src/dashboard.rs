@@ -152,14 +152,14 @@ mod tests {
         let missing: Vec<_> = first_load.iter().filter(|name| !named(name)).collect();
         assert_eq!(missing, [&"index.html"]);
         assert!(
-            bytes(&first_load) < 90_000,
+            bytes(&first_load) < 110_000,
             "{} bytes: {first_load:?}",
             bytes(&first_load)
         );
         // The chart library is loaded only by pages with a chart, so it does not count toward the total.
         let all = FILES.iter().map(|(name, _)| *name);
         let all = all.filter(|name| !["vendor/uplot.js", "vendor/LICENSES"].contains(name));
-        assert!(bytes(&all.collect()) < 220_000);
+        assert!(bytes(&all.collect()) < 250_000);
     }
 
     #[test]

@@ -46,6 +46,7 @@ export async function loadActivity(signal) {
   const losses = new Map(failing.map(({ name, dropped_last_hour: dropped = 0 }) => [name, { name, dropped, expired: 0 }]));
   // Lists do not count expired messages. Expiry needs attention, except where it cleans up a dead-letter queue.
   const expiring = sum(trend?.series, 'expired') > 0 ? await list('needs_attention=true&sort=oldest') : [];
+  expiring.sort((a, b) => Number(b.status?.code === 'dropping') - Number(a.status?.code === 'dropping'));
   const unknown = [...failing.filter((queue) => queue.dropped_last_hour === undefined), ...expiring.filter((queue) => queue.managed)];
   const inspect = async (/** @type {Summary} */ { name }) => {
     const series = await request('GET', at`/queues/${name}/observability`, { signal });

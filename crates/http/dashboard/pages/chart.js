@@ -15,6 +15,9 @@ const LINES = [
   ['lost', '--line-4', (step) => step.dropped + step.expired],
 ];
 
+/** The later lines mean trouble, so they are not drawn while they are zero. */
+const STEADY_LINES = 2;
+
 const RANGES = { '1h': '1 hour', '24h': '1 day', '7d': '1 week' };
 
 const HEIGHT = 200;
@@ -50,7 +53,7 @@ function times(_, ticks) {
 /** @param {{series?: Series}} props */
 function Chart({ series }) {
   const place = useRef(/** @type {HTMLElement | null} */ (null));
-  const chart = useRef(/** @type {{setData(data: number[][]): void} | null} */ (null));
+  const chart = useRef(/** @type {{setData(data: (number | null)[][]): void} | null} */ (null));
   const newest = useRef(series);
   newest.current = series;
   useEffect(() => {
@@ -75,14 +78,14 @@ function Chart({ series }) {
           stroke: colour(its),
           width: 2,
           points: { show: false },
-          value: (/** @type {unknown} */ _, /** @type {number | null} */ value) => count(value),
+          value: (/** @type {any} */ { cursor }, /** @type {number | null} */ value) => count(typeof cursor.idx === 'number' ? (value ?? 0) : null),
         }));
         const size = { width: box.clientWidth, height: HEIGHT };
         const whole = (/** @type {unknown} */ _, /** @type {number[]} */ ticks) => ticks.map((tick) => (Number.isInteger(tick) ? count(tick) : ''));
         const options = {
           ...size,
           series: [{ label: 'time', value: '{DD}.{MM}. {HH}:{mm}' }, ...lines],
-          axes: [{ ...axis, space: 70, values: times }, { ...axis, size: 60, values: whole }],
+          axes: [{ ...axis, space: 70, size: 30, values: times }, { ...axis, size: 60, values: whole }],
           scales: { y: { range: (/** @type {unknown} */ _, /** @type {number} */ __, /** @type {number} */ most) => [0, Math.max(most || 0, 4) * 1.05] } },
           cursor: { drag: { x: false, y: false } },
         };
@@ -115,5 +118,7 @@ function Chart({ series }) {
 /** @param {Series | undefined} series */
 function columns(series) {
   const steps = series?.steps ?? [];
-  return [steps.map((step) => Date.parse(step.at) / 1_000), ...LINES.map(([, , value]) => steps.map(value))];
+  /** @type {(value: number, i: number, all: number[]) => number | null} */
+  const hideZero = (value, i, all) => (value || all[i - 1] || all[i + 1] ? value : null);
+  return [steps.map((step) => Date.parse(step.at) / 1_000), ...LINES.map(([, , value], i) => (i < STEADY_LINES ? steps.map(value) : steps.map(value).map(hideZero)))];
 }

@@ -49,8 +49,11 @@ export function OverviewPage({ activity, cluster }) {
     </ul>
     ${data &&
     html`<div class="title"><h2>Longest queues</h2><a class="end" href=${to(['queues'])}>All queues and tubes (${count(data.totals.queues)})</a></div>
-      <${QueueTable} queues=${data.queues.toSorted((a, b) => backlog(b) - backlog(a))} again=${again} />`}`;
+      <${QueueTable} queues=${data.queues.toSorted(byName)} again=${again} />`}`;
 }
+
+/** A stable order keeps a row from moving away under the pointer. @type {(a: {name: string}, b: {name: string}) => number} */
+const byName = (a, b) => (a.name < b.name ? -1 : 1);
 
 /** Messages sent per second; undefined without enough samples. @param {{at: number, sent: number}[]} samples */
 function sendRate(samples) {
@@ -68,7 +71,7 @@ function Trend({ activity }) {
   return html`<div>
     <${Throughput} series=${trend?.series} range=${range} setRange=${setRange} />
     <${Fault} problem=${longer.problem} again=${longer.again} />
-    <small>${activity && !activity.trend ? 'This node runs an earlier release, which has no chart of all queues.' : 'Plain tubes are not included.'}
+    <small>${activity && !activity.trend ? 'This node runs an earlier release, which has no chart of all queues.' : 'Plain tubes are not included. The last point is incomplete.'}
       ${missing.map((shard) => ` Shard ${shard} is not included: it is unreachable or runs an earlier release.`)}</small>
   </div>`;
 }
