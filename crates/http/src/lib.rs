@@ -21,7 +21,8 @@ pub use adf::AdfSettings;
 pub use admin::{
     metrics::{Metrics, PeerMetrics, QueueMetrics, TubeMetrics},
     port::AdminPort,
-    state::{AdminActions, AdminState, BackupChunks, Backups},
+    state::{AdminActions, AdminState},
 };
 pub use api::{port::ApiPort, settings::ApiSettings, streams::serve_api_streams};
 pub use proxy_admin::ProxyAdminPort;
+pub use trellis_node::{BackupChunks, Backups};

@@ -21,7 +21,10 @@ use trellis_rpc::{
 
 use crate::{
     DataPlane, DataPlaneParts, Environment, Groups, GrpcPeers, Node, NodeSettings,
-    groups::{link::grpc::LinkService, probe::probe_other_groups, rollout::run_rollout},
+    groups::{
+        link::grpc::LinkService, probe::probe_other_groups, reachability::check_other_groups,
+        rollout::run_rollout,
+    },
     peer_service::{ANY_CLUSTER_METHODS, ANY_TARGET_METHODS, PeerService},
 };
 
@@ -97,6 +100,7 @@ where
     let start_data_plane = move || to_start.start(parts);
     let groups = Groups::new(context.clone(), data_plane.clone());
     tokio::spawn(probe_other_groups(groups.clone()));
+    tokio::spawn(check_other_groups(groups.clone()));
     let peer_server = serve_peers(groups.clone(), consensus.clone(), incoming);
     let rollout = run_rollout(context.clone());
     let control = Arc::new(data_plane.clone());

@@ -56,8 +56,8 @@ pub use data_plane::{
 };
 pub use environment::{Environment, WallClock};
 pub use groups::{
-    ForwardError, ForwardedResponse, Groups, GroupsOverview, ListedGroup, ListedRule, PeerApi,
-    RemoteWorker,
+    BackupChunks, Backups, ForwardError, ForwardedResponse, Groups, GroupsOverview, ListedGroup,
+    ListedRule, PeerApi, RemoteWorker, UnreachableGroup,
 };
 pub use history::{IndexTerm, MessageHistory, RecordId, StoredRecord};
 pub use managed::{CommandError, ManagedCommand, PauseTube, PullOutcome, load_body};

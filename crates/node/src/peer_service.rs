@@ -23,6 +23,8 @@ pub(crate) const ANY_CLUSTER_METHODS: &[&str] = &[
     "/trellis.v1.Link/Pass",
     "/trellis.v1.Link/Work",
     "/trellis.v1.Link/Probe",
+    "/trellis.v1.Link/Backup",
+    "/trellis.v1.Link/BackupStored",
 ];
 
 /// The methods that accept any target node ID, but only from this cluster. Their callers may know only this node's

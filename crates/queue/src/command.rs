@@ -9,7 +9,7 @@ use trellis_types::{
 };
 
 use crate::{
-    LEVEL_3, LEVEL_4, RoutingTable, WorkerInfo,
+    LEVEL_3, LEVEL_4, ReplacedCluster, RoutingTable, WorkerInfo,
     managed::{
         BulkCommand, DocumentKind, DropQueue, Message, PullCommand, ReplaceDocument, SendCommand,
         SetQueue, SettleCommand,
@@ -282,6 +282,8 @@ pub enum LeaderCommand {
     RecordQueueFault(TubeName),
     /// See [`MetaRow::skip_ids`](crate::MetaRow::skip_ids). Requires feature level 4.
     SkipIds(u64),
+    /// See [`MetaRow::record_replaced`](crate::MetaRow::record_replaced). Requires feature level 4.
+    RecordReplaced(ReplacedCluster),
 }
 
 /// A replicated setting and its new value.

@@ -45,7 +45,7 @@ pub use reply::{
 pub use resumable::{
     DetachedSession, KeptReservation, LatestReserve, ResumableRow, SessionOwner, WriteReply,
 };
-pub use routing::{GroupEntry, RoutingRule, RoutingTable};
+pub use routing::{GroupEntry, ReplacedCluster, RoutingRule, RoutingTable};
 pub use row::{
     BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, RetentionPause, Row, TubeRow,
 };

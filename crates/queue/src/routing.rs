@@ -35,6 +35,14 @@ pub struct GroupEntry {
     pub addresses: Vec<String>,
 }
 
+/// A cluster that was once a group, until a restored or recovered copy replaced it. An unsharded cluster is group 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplacedCluster {
+    pub group: GroupId,
+    /// The 128-bit cluster ID, high half first.
+    pub cluster_id: [u64; 2],
+}
+
 /// Assigns the tubes that match a pattern to one or more groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoutingRule {

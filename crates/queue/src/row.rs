@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use trellis_types::{
-    Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp, TubeName,
+    Epoch, GroupId, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp,
+    TubeName, limits,
 };
 
 use crate::{
-    Key, ResumableRow, RoutingTable, TubeId, WorkerInfo, WorkerRow,
+    Key, ReplacedCluster, ResumableRow, RoutingTable, TubeId, WorkerInfo, WorkerRow,
     managed::{
         AttributesRow, CountersRow, DedupRow, DocumentRow, HistorySegmentRow, MessageGroupRow,
         PullOptions, QueueRow, TimeSeriesRow,
@@ -77,6 +78,9 @@ pub struct MetaRow {
     /// The periods that do not count toward retention, oldest first. Each restore from a backup adds one. Empty below
     /// feature level 4.
     pub retention_pauses: Vec<RetentionPause>,
+    /// The clusters that this one descends from, and those that were replaced as other groups, oldest first. Empty
+    /// below feature level 4.
+    pub replaced_clusters: Vec<ReplacedCluster>,
 }
 
 /// The time from a backup to the first entry of the cluster that was restored from it.
@@ -109,6 +113,19 @@ impl MetaRow {
         self.next_job = self.next_job.saturating_add(count);
         // Cap this gap, so that sequence numbers stay within the 53 bits of a JSON number after repeated restores.
         self.next_sequence = self.next_sequence.saturating_add(count.min(1 << 40));
+    }
+
+    /// Returns the cluster's group number, which is stored in the high bits of the next job ID.
+    pub fn group(&self) -> GroupId {
+        let last = self.next_job.saturating_sub(1);
+        GroupId(u16::try_from(last >> limits::JOB_SEQUENCE_BITS).unwrap_or(u16::MAX))
+    }
+
+    /// Adds to [`Self::replaced_clusters`], unless the cluster is already listed.
+    pub fn record_replaced(&mut self, cluster: ReplacedCluster) {
+        if !self.replaced_clusters.contains(&cluster) {
+            self.replaced_clusters.push(cluster);
+        }
     }
 
     /// Stops the retention periods of all messages from the time `from` until the next entry.

@@ -38,6 +38,17 @@ const REMOVED_KEY: &str = "trellis-removed";
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
+    /// Returns the high and the low half, as the replicated state stores them.
+    pub fn halves(self) -> [u64; 2] {
+        let low = |word: u128| u64::try_from(word & u128::from(u64::MAX)).unwrap_or_default();
+        [low(self.0 >> 64), low(self.0)]
+    }
+
+    /// The inverse of [`Self::halves`].
+    pub fn from_halves([high, low]: [u64; 2]) -> Self {
+        Self((u128::from(high) << 64) | u128::from(low))
+    }
+
     /// The value for a node that is not bound to a cluster yet.
     pub const NONE: Self = Self(0);
 

@@ -41,8 +41,8 @@ pub mod tamper;
 mod watermarks;
 
 pub use backup::{
-    BackupError, BackupReader, NewNode, RestoreError, RestoreSummary, compose_backup,
-    contains_node, find_trailer, load_backup, restore,
+    BackupError, BackupLineage, BackupReader, NewNode, RestoreError, RestoreSummary,
+    compose_backup, contains_node, find_trailer, load_backup, restore,
 };
 pub use error::{IdentityError, OpenError};
 pub use free_space::free_space;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use trellis_consensus::raft::Entry;
 use trellis_consensus::{LoadedState, Member, Membership, Payload, Position, StateStore as _};
-use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Machine, Setting};
+use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Machine, ReplacedCluster, Setting};
 use trellis_rpc::{ClusterId, codec::encode_leader_command};
 
 use crate::data_dir::sync_dir;
@@ -137,10 +137,20 @@ impl OfflineReplica {
             LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL)),
             LeaderCommand::SkipIds(id_gap(self.machine())),
         ];
+        let replaced = self.store.identity.cluster.map(|cluster| {
+            LeaderCommand::RecordReplaced(ReplacedCluster {
+                group: self.machine().group(),
+                cluster_id: cluster.halves(),
+            })
+        });
         let payload = Payload {
             timestamp: self.machine().now(),
             batches: Vec::new(),
-            leader_commands: commands.iter().map(encode_leader_command).collect(),
+            leader_commands: commands
+                .iter()
+                .chain(&replaced)
+                .map(encode_leader_command)
+                .collect(),
         };
         let cluster = ClusterId(rand::random_range(1..=u128::MAX));
         let identity = StoredIdentity {

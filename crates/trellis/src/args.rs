@@ -169,6 +169,9 @@ pub(crate) enum Command {
     Restore {
         /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
+        /// Restore only a backup of this shard. Required if the directory has backups of several.
+        #[arg(long, value_name = "N")]
+        group: Option<u16>,
         /// Succeed without restoring if the directory contains a node or the cluster is running on other nodes;
         /// otherwise wait for all `initial_members`, as a new cluster does. Intended to run before every start.
         #[arg(long)]

@@ -3,6 +3,7 @@
 pub(crate) mod directory;
 pub(crate) mod files;
 pub(crate) mod reader;
+mod selection;
 pub(crate) mod summary;
 
 pub(crate) use directory::with_latest;

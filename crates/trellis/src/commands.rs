@@ -58,10 +58,11 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
         Command::Backup { what } => backup::run(what),
         Command::Restore {
             file,
+            group,
             if_empty,
             json,
             serve,
-        } => restore::run(&file, if_empty, json, &serve),
+        } => restore::run(&file, group, if_empty, json, &serve),
         Command::Recover {
             give_up,
             if_needed,

@@ -38,6 +38,10 @@ fn trellis_json(nodes: &Nodes, args: &[&str]) -> Value {
 
 /// Restores the backup `file` into the data directory of a stopped node.
 fn restore(nodes: &Nodes, node: usize, file: &str) -> Value {
+    restore_with(nodes, node, &[file])
+}
+
+fn restore_with(nodes: &Nodes, node: usize, source: &[&str]) -> Value {
     let members = nodes.members().join(",");
     let LaunchConfig {
         name,
@@ -59,7 +63,7 @@ fn restore(nodes: &Nodes, node: usize, file: &str) -> Value {
     ];
     trellis_json(
         nodes,
-        &[&["restore", file][..], settings.as_flattened()].concat(),
+        &[&["restore"], source, settings.as_flattened()].concat(),
     )
 }
 
@@ -349,4 +353,164 @@ fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
         matches!(new, Reply::Inserted(job) if job > lost_job),
         "{new:?}"
     );
+}
+
+fn peer_address(shard: &Nodes) -> String {
+    shard.nodes[0].launch.peers.to_string()
+}
+
+/// Runs `trellis` and asserts its exit code and a part of its output.
+#[track_caller]
+fn expect(nodes: &Nodes, args: &[&str], expected_code: i32, part: &str) {
+    let (code, output) = trellis(nodes, args);
+    assert!(
+        code == expected_code && output.contains(part),
+        "{args:?}: {code}: {output}"
+    );
+}
+
+fn replace(at: &Nodes, number: &str, with: &Nodes, expected_code: i32, part: &str) {
+    expect(
+        at,
+        &["group", "replace", number, &peer_address(with)],
+        expected_code,
+        part,
+    );
+}
+
+/// Returns two shards of one node each. Shard 1 owns the tube `far`.
+fn two_shards() -> [Nodes; 2] {
+    let shards = [Nodes::start(1), Nodes::start(1)];
+    expect(
+        &shards[0],
+        &["group", "add", &peer_address(&shards[1])],
+        0,
+        "added",
+    );
+    expect(
+        &shards[0],
+        &["tubes", "place", "far", "--group", "1"],
+        0,
+        "belongs",
+    );
+    shards
+}
+
+/// Starts a copy of one shard at new addresses.
+fn restored_shard(directory: &str, group: &str) -> Nodes {
+    let mut shard = Nodes::prepare(1, &trellis_binary().expect("the binary was built"));
+    restore_with(&shard, 0, &[directory, "--group", group]);
+    shard.start_all();
+    shard.wait_until_ready();
+    shard
+}
+
+fn wait_for_unreachable(shard: &Nodes, count: usize) {
+    wait_until("the number of unreachable shards", || {
+        let metrics = get(shard.admin_address(0), "/metrics").expect("metrics");
+        let status = shard.status(0);
+        let listed = status["unreachable_groups"].as_array().map(Vec::len);
+        (listed == Some(count) && metrics.contains(&format!("trellis_unreachable_groups {count}")))
+            .then_some(())
+            .ok_or(status)
+    });
+}
+
+/// Waits until each shard accepts a job for the other, and both use the same routing table.
+fn wait_until_united(first: &Nodes, second: &Nodes) {
+    for (shard, tube) in [(first, "far"), (second, "near")] {
+        wait_until("a put to the other shard", || {
+            client(shard, 0, tube).put("new", 0)
+        });
+        wait_for_unreachable(shard, 0);
+    }
+    wait_until("one routing table", || {
+        let tables = [first, second].map(|shard| trellis_json(shard, &["group", "list"]));
+        (tables[0]["groups"] == tables[1]["groups"])
+            .then_some(())
+            .ok_or(format!("{tables:?}"))
+    });
+}
+
+#[test]
+fn restored_shards_are_reunited_in_any_order_and_no_other_copy_joins() {
+    let dir = temporary_dir().expect("a directory");
+    let directory = &dir.path().display().to_string();
+    let mut original = two_shards();
+    for tube in ["near", "far", "far"] {
+        client(&original[0], 0, tube).put("old", 0).expect("a put");
+    }
+    let saved = trellis_json(&original[1], &["backup", "save", "--all-groups", directory]);
+    for (group, jobs) in [(0, 1), (1, 2)] {
+        let backup = &saved["backups"][group];
+        assert!(
+            backup["group"] == group && backup["jobs"] == jobs,
+            "{saved}"
+        );
+    }
+    expect(&original[0], &["backup", "verify", directory], 1, "--group");
+    expect(
+        &original[0],
+        &["backup", "info", directory, "--group", "1"],
+        0,
+        "shard 1,",
+    );
+
+    // Shard 1 is lost first. Shard 0 reports that, and is still saved.
+    original[1].kill(0);
+    wait_for_unreachable(&original[0], 1);
+    let save = ["backup", "save", "--all-groups", "--force", directory];
+    expect(&original[0], &save, 1, "shard 1 was not saved");
+    original[0].kill(0);
+
+    let [first, mut second] = ["0", "1"].map(|group| restored_shard(directory, group));
+    replace(&first, "1", &second, 0, "group replace 0");
+    replace(&second, "0", &first, 0, "now uses");
+    wait_until_united(&first, &second);
+
+    original[1].start_all();
+    original[1].wait_until_ready();
+    replace(&first, "1", &original[1], 1, "has been replaced");
+    replace(&first, "1", &two_shards()[1], 1, "unrelated");
+    drop(original);
+
+    // The second time, shard 0 is restored from a backup of its first copy, and shard 1 from the original's.
+    expect(
+        &first,
+        &["backup", "save", &format!("{directory}/group-0")],
+        0,
+        "saved",
+    );
+    drop(first);
+    second.kill(0);
+    let [first, mut third] = ["0", "1"].map(|group| restored_shard(directory, group));
+    replace(&third, "0", &first, 0, "group replace 1");
+    replace(&first, "1", &third, 0, "now uses");
+    wait_until_united(&first, &third);
+    second.start_all();
+    second.wait_until_ready();
+    replace(&first, "1", &second, 1, "has been replaced");
+
+    // An empty cluster at the shard's address joins only on request, and does not reuse job IDs.
+    let last_job = client(&first, 0, "far").put("lost", 0).expect("a put");
+    third.kill(0);
+    wait_for_unreachable(&first, 1);
+    fs::remove_dir_all(third.data_dir(0)).expect("the directory is removed");
+    third.start_all();
+    third.wait_until_ready();
+    expect(
+        &first,
+        &["tubes", "place", "other", "--group", "1"],
+        1,
+        "another cluster",
+    );
+    replace(&first, "1", &third, 1, "not a copy");
+    expect(
+        &first,
+        &["group", "replace", "1", &peer_address(&third), "--empty"],
+        0,
+        "now uses",
+    );
+    let job = wait_until("a put", || client(&first, 0, "far").put("new", 0));
+    assert!(job > last_job && job.group() == last_job.group());
 }

@@ -38,12 +38,18 @@ pub enum GroupCommand {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Replace a group with a cluster restored from its backup.
+    /// Replace a shard with a restored or recovered copy.
+    ///
+    /// Send it to a node of shard 0. To replace shard 0, send it to a node of each other shard. If several shards were
+    /// restored, the order does not matter.
     Replace {
         /// Group number.
         group: u16,
         /// Peer address of a node of the restored cluster, as HOST:PORT.
         address: String,
+        /// The cluster is new and empty, because the shard was lost without a backup. Its jobs and queues are given up.
+        #[arg(long)]
+        empty: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -70,9 +76,14 @@ pub fn run(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Replace {
             group,
             address,
+            empty,
             admin,
         } => {
-            let body = json!({ "address": address });
+            let mut body = json!({ "address": address });
+            // Older releases refuse the field.
+            if empty {
+                body["empty"] = true.into();
+            }
             let path = format!("/v1/groups/{group}");
             print_result(admin.connect()?.put(&path, &body)?)
         }

@@ -22,6 +22,7 @@ const STATUS_SECTIONS: [&[&str]; 4] = [
         "node",
         "version",
         "cluster",
+        "group",
         "stage",
         "waits_for",
         "role",
@@ -41,7 +42,6 @@ const STATUS_SECTIONS: [&[&str]; 4] = [
         "short_of_disk",
         "quarantined",
         "in_doubt",
-        "forked",
         "changes",
         "peer_tls",
         "peer_tls_next",
@@ -76,9 +76,16 @@ pub fn format_status(status: &Value) -> String {
         return format_nested(status);
     };
     let mut text = format_readiness(status, "not_ready");
+    text.push_str(&format_cluster_warnings(status));
     text.push_str(&format_unreachable(status));
-    // The readiness line and the member table show these fields.
-    let mut printed = vec!["ready", "not_ready", "members"];
+    // The first lines and the member table show these fields.
+    let mut printed = vec![
+        "ready",
+        "not_ready",
+        "forked",
+        "unreachable_groups",
+        "members",
+    ];
     for section in STATUS_SECTIONS {
         let section: Map<String, Value> = section
             .iter()
@@ -188,6 +195,26 @@ pub(super) fn format_readiness(report: &Value, reasons: &str) -> String {
     }
 }
 
+/// One line for a split brain and for each unreachable shard. A node is ready despite these.
+fn format_cluster_warnings(status: &Value) -> String {
+    let fork = status["forked"].as_str();
+    let fork = fork.map(|_| {
+        format!(
+            "SPLIT BRAIN (forked): {}\n",
+            format_scalar(&status["forked"])
+        )
+    });
+    let groups = status["unreachable_groups"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let groups = groups.map(|group| {
+        let (number, reason) = (&group["group"], format_scalar(&group["reason"]));
+        format!("shard {number} (group {number}) is unreachable: {reason}\n")
+    });
+    fork.into_iter().chain(groups).collect()
+}
+
 /// One line per unreachable member, with the reason.
 fn format_unreachable(report: &Value) -> String {
     let members = report.get("members").and_then(Value::as_array);
@@ -277,6 +304,21 @@ mod tests {
         assert_eq!(
             format_status(&not_ready),
             "NOT READY: no leader; closed\n\nstage: running\n"
+        );
+    }
+
+    #[test]
+    fn a_split_brain_and_lost_shards_follow_readiness() {
+        let status = json!({
+            "ready": true, "forked": "two clusters have the same jobs", "group": 0,
+            "unreachable_groups": [{ "group": 1, "reason": "no node responds at b:1" }],
+        });
+        assert_eq!(
+            format_status(&status),
+            "ready; 0 of 0 voters reachable\n\
+             SPLIT BRAIN (forked): two clusters have the same jobs\n\
+             shard 1 (group 1) is unreachable: no node responds at b:1\n\
+             \ngroup: 0\n"
         );
     }
 

@@ -59,8 +59,15 @@ pub(crate) struct RemovalQuery {
 }
 
 pub(crate) async fn status(State(state): State<AdminState>) -> Response {
-    match state.cluster() {
-        Some(cluster) => Json(cluster.status()).into_response(),
+    match state.node.get() {
+        Some(node) => {
+            let mut status = json!(node.cluster().status());
+            if let Some((group, _)) = node.groups().routing() {
+                status["group"] = json!(group);
+                status["unreachable_groups"] = json!(node.groups().unreachable());
+            }
+            Json(status).into_response()
+        }
         None => match state.quarantine_reason() {
             Some(reason) => {
                 let status = json!({

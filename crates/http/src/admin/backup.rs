@@ -9,12 +9,14 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::json;
+use trellis_node::Node;
+use trellis_types::GroupId;
 
 use super::{
-    actions::{error_response, task_failed_response},
+    actions::{error_response, run_node_change, task_failed_response},
     state::AdminState,
 };
 
@@ -23,13 +25,35 @@ use super::{
 pub(crate) struct BackupQuery {
     /// Allow a backup without a quorum. It may lack acknowledged writes.
     stale: bool,
+    /// The shard. Default: this node's.
+    group: Option<u16>,
+}
+
+impl BackupQuery {
+    /// Returns the node and the requested group, if that is not the node's own.
+    fn other_group(&self, state: &AdminState) -> Option<(Node, GroupId)> {
+        let (node, group) = (state.node.get()?, GroupId(self.group?));
+        let own = node.groups().routing().map(|(own, _)| own);
+        (group != own.unwrap_or_default()).then(|| (node.clone(), group))
+    }
 }
 
 pub(crate) async fn download(
     State(state): State<AdminState>,
     Query(query): Query<BackupQuery>,
 ) -> Response {
-    let mut chunks = match state.runtime.spawn(state.backups.start(query.stale)).await {
+    let (other_group, backups) = (query.other_group(&state), state.backups.clone());
+    let start = async move {
+        match other_group {
+            Some((node, group)) => node.groups().backup_of(group, query.stale).await,
+            None => {
+                let mut chunks = backups.start(query.stale).await?;
+                let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
+                Ok(chunks.map(Bytes::from).boxed())
+            }
+        }
+    };
+    let chunks = match state.runtime.spawn(start).await {
         Ok(Ok(chunks)) => chunks,
         Ok(Err(refusal)) => {
             return error_response(
@@ -40,13 +64,22 @@ pub(crate) async fn download(
         }
         Err(error) => return task_failed_response(&error),
     };
-    let body = stream::poll_fn(move |context| chunks.poll_recv(context));
-    let body = futures::StreamExt::map(body, |chunk| Ok::<_, Infallible>(Bytes::from(chunk)));
     let content_type = [(header::CONTENT_TYPE, "application/zstd")];
-    (content_type, Body::from_stream(body)).into_response()
+    let body = Body::from_stream(chunks.map(Ok::<_, Infallible>));
+    (content_type, body).into_response()
 }
 
-pub(crate) async fn record_stored(State(state): State<AdminState>) -> Response {
+pub(crate) async fn record_stored(
+    State(state): State<AdminState>,
+    Query(query): Query<BackupQuery>,
+) -> Response {
+    if let Some((_, group)) = query.other_group(&state) {
+        let record = |node: Node| async move {
+            node.groups().record_backup_of(group).await?;
+            Ok("noted".to_owned())
+        };
+        return run_node_change(&state, record).await;
+    }
     state.backups.record_stored();
     Json(json!({ "done": "noted" })).into_response()
 }

@@ -12,12 +12,23 @@ use super::{
     state::AdminState,
 };
 
-/// A cluster to add as a group, or to replace a group with.
+/// A cluster to add as a group.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewGroup {
     /// The peer address of one of its nodes, host:port.
     address: String,
+}
+
+/// A cluster to replace a group with.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Replacement {
+    /// The peer address of one of its nodes, host:port.
+    address: String,
+    /// It is a new, empty cluster instead of a copy of the group.
+    #[serde(default)]
+    empty: bool,
 }
 
 /// Assigns tubes to groups.
@@ -50,10 +61,12 @@ pub(crate) async fn add(
 pub(crate) async fn replace(
     State(state): State<AdminState>,
     Path(group): Path<u16>,
-    JsonBody(body): JsonBody<NewGroup>,
+    JsonBody(body): JsonBody<Replacement>,
 ) -> Response {
     run_node_change(&state, |node| async move {
-        node.groups().replace_group(group, &body.address).await
+        node.groups()
+            .replace_group(group, &body.address, body.empty)
+            .await
     })
     .await
 }

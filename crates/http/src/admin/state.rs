@@ -8,8 +8,8 @@ use std::{
 };
 
 use prometheus_client::registry::Registry;
-use tokio::sync::{mpsc, watch};
-use trellis_node::{ClusterHandle, Node, cluster::AdminError};
+use tokio::sync::watch;
+use trellis_node::{Backups, ClusterHandle, Node};
 
 use super::metrics::Metrics;
 
@@ -59,20 +59,4 @@ impl fmt::Debug for AdminState {
             .field("node", &self.node.get().is_some())
             .finish_non_exhaustive()
     }
-}
-
-/// The chunks of a backup, each about 1 MiB at most unless it has a large body. The last one marks it as complete.
-pub type BackupChunks = mpsc::Receiver<Vec<u8>>;
-
-/// The source of backups.
-pub trait Backups: Send + Sync + 'static {
-    /// Starts a backup that includes all acknowledged writes. With `stale`, this node's own state is enough. Dropping
-    /// the receiver cancels the backup.
-    fn start(
-        &self,
-        stale: bool,
-    ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, AdminError>> + Send>>;
-
-    /// Records the time at which a client reported that it has stored a backup.
-    fn record_stored(&self);
 }

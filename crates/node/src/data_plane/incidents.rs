@@ -23,6 +23,9 @@ impl DataPlane {
         let incarnation = self.incarnation().unwrap_or_default();
         let incidents = self.0.incidents();
         pb::ProbeReply {
+            // The link service fills these in.
+            cluster_high: 0,
+            cluster_low: 0,
             node: incarnation.node.0,
             epoch: incarnation.epoch.0,
             incidents: incidents.total,

@@ -6,11 +6,11 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 use trellis_cluster::{
     AdminError, ClusterContext, HOPS_MAX, change_reply, forward_target, no_leader_reply,
 };
-use trellis_queue::{GroupEntry, Machine, RoutingRule, RoutingTable};
+use trellis_queue::{GroupEntry, Machine, RoutingRule};
 use trellis_rpc::pb::{
     self,
     group_change_request::{self, GroupChange},
@@ -18,8 +18,9 @@ use trellis_rpc::pb::{
 use trellis_types::{GroupId, TubeName, limits};
 
 use super::{
+    replace::replace,
     rollout::{self, adopt},
-    table::{commit_table, link_client, local_group_entry, with_machine},
+    table::{commit_table, current_table, link_client, rules, with_machine},
 };
 use crate::tasks::unrouted::RECONNECT_GRACE;
 
@@ -106,6 +107,12 @@ pub(super) async fn route_change(
         let response = async { link_client(context, address)?.order(request.clone()).await };
         match timeout(FORWARD_TIMEOUT, response).await {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
+            Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
+                return Ok(change_reply(Err(AdminError::permanent(format!(
+                    "shard 0 at {address} does not accept this shard; after a restore or recovery, send `trellis group \
+                     replace` to a node of shard 0"
+                )))));
+            }
             Ok(Err(_)) => {}
             // The change may have been applied, so it is not sent to the next address.
             Err(_) => break,
@@ -128,9 +135,11 @@ async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> C
     match change {
         GroupChange::Add(address) => add(context, &address).await,
         GroupChange::Remove(number) => remove(context, group_id(number)?).await,
-        GroupChange::Replace(group_change_request::Replace { number, address }) => {
-            replace(context, group_id(number)?, &address).await
-        }
+        GroupChange::Replace(group_change_request::Replace {
+            number,
+            address,
+            empty,
+        }) => replace(context, group_id(number)?, &address, empty).await,
         GroupChange::Place(group_change_request::Place { pattern, to }) => {
             let to = to.into_iter().map(group_id).collect::<Result<_, _>>()?;
             place(context, pattern, to).await
@@ -147,19 +156,6 @@ fn group_id(number: u32) -> Result<GroupId, AdminError> {
             limits::GROUPS_MAX - 1
         ))
     })
-}
-
-/// Returns the routing table, or a single-group table if there is none yet.
-fn current_table(context: &ClusterContext) -> Result<RoutingTable, AdminError> {
-    let stored = with_machine(context, |machine| machine.routing().cloned());
-    let local_entry = local_group_entry(context, GroupId(0))?;
-    Ok(stored
-        .flatten()
-        .unwrap_or_else(|| RoutingTable::new(0, vec![local_entry], [])))
-}
-
-fn rules(table: &RoutingTable) -> Vec<RoutingRule> {
-    table.rules().cloned().collect()
 }
 
 async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
@@ -183,7 +179,13 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
             number => format!("{address} is already a node of group {number}"),
         }));
     }
-    if !target.is_fresh || target.routing_version > 0 {
+    if target.routing_version > 0 {
+        return Err(AdminError::permanent(format!(
+            "the cluster at {address} is or was a shard: reconnect a restored shard with `trellis group replace`, and \
+             start a new one with empty data directories"
+        )));
+    }
+    if !target.is_fresh {
         return Err(AdminError::permanent(format!(
             "the cluster at {address} has or had jobs whose IDs clients may know: a new group must start with empty \
              data directories"
@@ -205,47 +207,6 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     tokio::time::sleep(RECONNECT_GRACE + Duration::from_millis(500)).await;
     Ok(format!(
         "added group {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"
-    ))
-}
-
-async fn replace(context: &Arc<ClusterContext>, number: GroupId, address: &str) -> ChangeResult {
-    let _guard = context.change_lock.lock().await;
-    let local_group = with_machine(context, Machine::group).unwrap_or_default();
-    if number == local_group {
-        return Err(AdminError::permanent(format!(
-            "this node belongs to group {number}: send the command to a node of another group{}",
-            match number {
-                GroupId(0) =>
-                    ", and repeat it for every other group, because each has recorded the identity of group 0",
-                _ => "",
-            }
-        )));
-    }
-    let table = current_table(context)?;
-    if table.group(number).is_none() {
-        return Err(AdminError::permanent(format!(
-            "cannot replace group {number}: it does not exist"
-        )));
-    }
-    let target = adopt(context, address, number, None).await?;
-    if target.group != u32::from(number.0) {
-        return Err(AdminError::permanent(format!(
-            "the cluster at {address} is group {}, not a copy of group {number}: restore a backup of the group that \
-             you are replacing",
-            target.group
-        )));
-    }
-    let mut groups = table.groups.clone();
-    for group in groups.iter_mut().filter(|group| group.number == number) {
-        group.cluster_id = [target.cluster_high, target.cluster_low];
-        group.addresses.clone_from(&target.addresses);
-    }
-    let table = commit_table(context, &table, groups, rules(&table)).await?;
-    if number != GroupId(0) {
-        adopt(context, address, number, Some(&table)).await?;
-    }
-    Ok(format!(
-        "group {local_group} now uses the cluster at {address} as group {number}"
     ))
 }
 

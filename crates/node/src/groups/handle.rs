@@ -2,12 +2,16 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use trellis_cluster::{AdminError, ClusterContext};
 use trellis_queue::RoutingTable;
 use trellis_rpc::pb::{self, group_change_request::GroupChange};
 use trellis_types::GroupId;
 
-use super::{GroupsOverview, admin::submit_change, link::peer_api::Forwarding, overview::overview};
+use super::{
+    GroupsOverview, UnreachableGroup, admin::submit_change, link::peer_api::Forwarding,
+    overview::overview,
+};
 use crate::DataPlane;
 
 /// A node's interface to the other groups of a sharded cluster. Clones are cheap and share their state.
@@ -16,6 +20,7 @@ pub struct Groups {
     pub(crate) context: Arc<ClusterContext>,
     pub(crate) data_plane: DataPlane,
     pub(super) forwarding: Arc<Forwarding>,
+    pub(super) unreachable: Arc<Mutex<Vec<UnreachableGroup>>>,
 }
 
 impl Groups {
@@ -24,6 +29,7 @@ impl Groups {
             context,
             data_plane,
             forwarding: Arc::default(),
+            unreachable: Arc::default(),
         }
     }
 
@@ -37,16 +43,28 @@ impl Groups {
         overview(&self.context)
     }
 
+    /// Returns the other groups that this node could not reach at its latest check.
+    pub fn unreachable(&self) -> Vec<UnreachableGroup> {
+        self.unreachable.lock().clone()
+    }
+
     /// Adds the new cluster at the peer address `address` as another group.
     pub async fn add_group(&self, address: &str) -> Result<String, AdminError> {
         submit_change(&self.context, GroupChange::Add(address.to_owned())).await
     }
 
     /// Replaces group `number` with the cluster at the peer address `address`, which is a restored copy of that group.
-    pub async fn replace_group(&self, number: u16, address: &str) -> Result<String, AdminError> {
+    /// With `empty`, it is a new cluster instead, and the group's jobs are given up.
+    pub async fn replace_group(
+        &self,
+        number: u16,
+        address: &str,
+        empty: bool,
+    ) -> Result<String, AdminError> {
         let replace = pb::group_change_request::Replace {
             number: number.into(),
             address: address.to_owned(),
+            empty,
         };
         submit_change(&self.context, GroupChange::Replace(replace)).await
     }

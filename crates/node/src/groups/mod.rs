@@ -27,15 +27,18 @@
 //!
 //! [`router`](crate::router) makes these decisions without I/O, and `client` runs it in a task. `link` carries group
 //! sessions and API requests between groups, and `notify` wakes the waiting reserves. `admin` changes the routing
-//! table and `rollout` distributes it. See design 17 and ADR 0013.
+//! table, `rollout` distributes it, and `lineage` recognizes restored groups. See design 17 and ADR 0013.
 
 mod admin;
 pub(crate) mod client;
 mod handle;
+mod lineage;
 pub(crate) mod link;
 pub(crate) mod notify;
 mod overview;
 pub(crate) mod probe;
+pub(crate) mod reachability;
+mod replace;
 pub(crate) mod rollout;
 pub(crate) mod state;
 mod table;
@@ -43,6 +46,6 @@ mod table;
 pub use handle::Groups;
 pub use link::{
     forward::{ForwardError, ForwardedResponse, RemoteWorker},
-    peer_api::PeerApi,
+    peer_api::{BackupChunks, Backups, PeerApi},
 };
-pub use overview::{GroupsOverview, ListedGroup, ListedRule};
+pub use overview::{GroupsOverview, ListedGroup, ListedRule, UnreachableGroup};

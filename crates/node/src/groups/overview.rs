@@ -43,6 +43,15 @@ pub struct ListedRule {
     pub placing: bool,
 }
 
+/// Another group that a node cannot use.
+#[derive(Clone, Debug, Serialize)]
+pub struct UnreachableGroup {
+    /// The group number.
+    pub group: GroupId,
+    /// What the node has observed, for an operator.
+    pub reason: String,
+}
+
 /// Lists the groups and rules from this node's local state.
 pub(crate) fn overview(context: &ClusterContext) -> GroupsOverview {
     let stored = with_machine(context, |machine| {
@@ -52,13 +61,10 @@ pub(crate) fn overview(context: &ClusterContext) -> GroupsOverview {
     let local_entry = local_group_entry(context, group).ok();
     let table =
         table.unwrap_or_else(|| RoutingTable::new(0, local_entry.into_iter().collect(), []));
-    let to_listed = |entry: &GroupEntry| {
-        let [high, low] = entry.cluster_id;
-        ListedGroup {
-            group: entry.number,
-            cluster: ClusterId((u128::from(high) << 64) | u128::from(low)).to_string(),
-            addresses: entry.addresses.clone(),
-        }
+    let to_listed = |entry: &GroupEntry| ListedGroup {
+        group: entry.number,
+        cluster: ClusterId::from_halves(entry.cluster_id).to_string(),
+        addresses: entry.addresses.clone(),
     };
     let live = table
         .groups

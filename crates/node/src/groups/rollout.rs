@@ -14,7 +14,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 use tracing::{info, warn};
 use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, forward_target, propose};
 use trellis_consensus::time;
@@ -23,8 +23,7 @@ use trellis_rpc::pb::{self, adopt_reply};
 use trellis_types::{GroupId, TubeName};
 
 use super::table::{
-    commit_table, decode_table, link_client, local_group_entry, member_addresses, split_cluster_id,
-    with_machine,
+    commit_table, decode_table, link_client, local_group_entry, member_addresses, with_machine,
 };
 
 /// How long a group may take to respond. It is short because puts to a tube that is being placed wait for it.
@@ -52,10 +51,25 @@ pub(super) async fn adopt(
         group: number.0.into(),
         table: table.map(Into::into),
         hops_left: HOPS_MAX,
+        skip_ids: 0,
     };
+    send_adopt(context, address, request).await
+}
+
+pub(super) async fn send_adopt(
+    context: &ClusterContext,
+    address: &str,
+    request: pb::AdoptRequest,
+) -> Result<pb::AdoptReply, AdminError> {
     let response = async { link_client(context, address)?.adopt(request).await };
     let reply = match timeout(ADOPT_TIMEOUT, response).await {
         Ok(Ok(reply)) => reply.into_inner(),
+        Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
+            return Err(AdminError::retryable(format!(
+                "the cluster at {address} does not accept this one: {}",
+                status.message()
+            )));
+        }
         Ok(Err(status)) => {
             return Err(AdminError::retryable(format!(
                 "no node of a group responds at {address}: {}; expected a peer address (port 11301 by default)",
@@ -81,7 +95,15 @@ pub(super) async fn adopt_in_group(
 ) -> Result<pb::AdoptReply, AdminError> {
     let addresses = group.addresses.iter();
     let mut responses: FuturesUnordered<_> = addresses
-        .map(|address| adopt(context, address, group.number, table))
+        .map(|address| async move {
+            let reply = adopt(context, address, group.number, table).await?;
+            match [reply.cluster_high, reply.cluster_low] == group.cluster_id {
+                true => Ok(reply),
+                false => Err(AdminError::retryable(format!(
+                    "{address} belongs to another cluster; after a restore or recovery, run `trellis group replace`"
+                ))),
+            }
+        })
         .collect();
     let mut last_error = AdminError::retryable("no address found");
     while let Some(reply) = responses.next().await {
@@ -125,7 +147,9 @@ pub(super) async fn serve_adopt(
         let number = u16::try_from(request.group)
             .map(GroupId)
             .map_err(|_| Status::invalid_argument("invalid group number"))?;
-        if let Err(error) = install_table(context, number, decode_table(table)?).await {
+        if let Err(error) =
+            install_table(context, number, decode_table(table)?, request.skip_ids).await
+        {
             return Ok(pb::AdoptReply {
                 error: Some(error.reason),
                 retryable: error.retryable,
@@ -136,7 +160,7 @@ pub(super) async fn serve_adopt(
     let cluster = context.cluster();
     let cluster =
         cluster.ok_or_else(|| Status::unavailable("this node is still forming its cluster"))?;
-    let [cluster_high, cluster_low] = split_cluster_id(cluster);
+    let [cluster_high, cluster_low] = cluster.halves();
     let reply = with_machine(context, |machine| pb::AdoptReply {
         error: None,
         retryable: false,
@@ -147,6 +171,10 @@ pub(super) async fn serve_adopt(
         addresses: member_addresses(context),
         jobs: job_count(machine),
         is_fresh: machine.is_fresh(),
+        table: machine.routing().map(Into::into),
+        replaced_clusters: (machine.replaced_clusters().iter())
+            .map(|&cluster| cluster.into())
+            .collect(),
         misplaced: machine
             .first_misplaced_tube()
             .map(|tube| adopt_reply::MisplacedTube {
@@ -156,6 +184,15 @@ pub(super) async fn serve_adopt(
             }),
     });
     reply.ok_or_else(|| Status::unavailable("this node is still starting"))
+}
+
+/// Whether the group that sent `reply` has `table`. The version does not show that, because a group that replaces
+/// group 0 creates a version of its own. Older releases report only the version.
+fn has_table(reply: &pb::AdoptReply, table: &RoutingTable) -> bool {
+    match &reply.table {
+        Some(theirs) => *theirs == table.into(),
+        None => reply.routing_version == table.version,
+    }
 }
 
 fn job_count(machine: &Machine) -> u64 {
@@ -174,11 +211,12 @@ pub(super) async fn wait_for_feature_level(context: &ClusterContext) -> Result<(
 }
 
 /// Proposes `table` unless this group already has that version or a newer one. A cluster that joins as a new group also
-/// records its `number`.
+/// records its `number`, and skips `skip_ids` job IDs.
 async fn install_table(
     context: &ClusterContext,
     number: GroupId,
     table: RoutingTable,
+    skip_ids: u64,
 ) -> Result<(), AdminError> {
     wait_for_feature_level(context).await?;
     let local = with_machine(context, |machine| {
@@ -203,11 +241,19 @@ async fn install_table(
             "that cluster has or had jobs: a new group must start with empty data directories",
         ));
     }
+    // A cluster that starts with empty disks at a lost group's addresses must not take that group's place unnoticed.
+    let own_id = context.cluster().map(|cluster| cluster.halves());
+    if version == 0 && table.group(number).map(|entry| entry.cluster_id) != own_id {
+        return Err(AdminError::permanent(
+            "another cluster runs at its addresses; see `trellis group replace`",
+        ));
+    }
     if version >= table.version {
         return Ok(());
     }
     let join = is_new.then_some(LeaderCommand::JoinGroups(number));
-    let commands = join.into_iter();
+    let skip = (is_new && skip_ids > 0).then_some(LeaderCommand::SkipIds(skip_ids));
+    let commands = join.into_iter().chain(skip);
     let commands = commands.chain([LeaderCommand::SetRouting(Box::new(table))]);
     propose(context, commands.collect())
         .await
@@ -236,12 +282,10 @@ pub(super) async fn finish_placement(context: &ClusterContext) -> Result<(), Adm
     let mut first_error = local_misplaced.map(|tube| misplaced_tube_error(&tube, GroupId(0)));
     for (group, reply) in groups.iter().zip(replies) {
         let group_error = match reply {
-            Ok(reply) if reply.routing_version < table.version => {
-                Some(AdminError::retryable(format!(
-                    "group {} has not accepted the routing table yet",
-                    group.number
-                )))
-            }
+            Ok(reply) if !has_table(&reply, &table) => Some(AdminError::retryable(format!(
+                "group {} has not accepted the routing table yet",
+                group.number
+            ))),
             Ok(reply) => reply.misplaced.map(|misplaced| {
                 let tube = MisplacedTube {
                     name: TubeName::parse(&misplaced.tube)
@@ -379,11 +423,12 @@ async fn sync_groups(
     )
     .await;
     let mut groups = table.groups.clone();
-    let mut newest = table.version;
+    let (mut newest, mut has_diverged) = (table.version, false);
     for (group, reply) in due.iter().zip(replies) {
         let Ok(reply) = reply else { continue };
         last_replies.insert(group.number, (reply.routing_version, Instant::now()));
         newest = newest.max(reply.routing_version);
+        has_diverged |= reply.routing_version >= table.version && !has_table(&reply, table);
         let entry = groups.iter_mut().find(|entry| entry.number == group.number);
         if let Some(entry) = entry
             && !reply.addresses.is_empty()
@@ -394,9 +439,9 @@ async fn sync_groups(
     if let Some(group_0) = groups.iter_mut().find(|entry| entry.number == GroupId(0)) {
         *group_0 = local_group_entry(context, GroupId(0))?;
     }
-    // After group 0 was restored from a backup, other groups may have a higher version. Its table must still prevail,
-    // so it is committed with a version above theirs.
-    if groups != table.groups || newest > table.version {
+    // After group 0 was restored from a backup, other groups may have another table with the same or a higher
+    // version. Its table must still prevail, so it is committed with a version above theirs.
+    if groups != table.groups || has_diverged {
         let rules = table.rules().cloned().collect();
         let newest = RoutingTable::new(newest, Vec::new(), []);
         commit_table(context, &newest, groups, rules).await?;

@@ -4,7 +4,7 @@ use tonic::Status;
 use trellis_cluster::{AdminError, ClusterContext, propose};
 use trellis_queue::{GroupEntry, LeaderCommand, Machine, RoutingRule, RoutingTable};
 use trellis_rpc::{
-    ChannelKind, ClusterId, PeerChannel,
+    ChannelKind, PeerChannel,
     codec::decode_routing_table,
     pb::{self, link_client::LinkClient},
 };
@@ -17,12 +17,6 @@ pub(super) fn with_machine<R>(
 ) -> Option<R> {
     let consensus = context.consensus.get()?;
     Some(consensus.with_machine(read))
-}
-
-/// Splits a cluster ID into its high and low halves, as the routing table stores it.
-pub(super) fn split_cluster_id(cluster: ClusterId) -> [u64; 2] {
-    let low = |word: u128| u64::try_from(word & u128::from(u64::MAX)).unwrap_or_default();
-    [low(cluster.0 >> 64), low(cluster.0)]
 }
 
 pub(super) fn link_client(
@@ -44,7 +38,7 @@ pub(super) fn local_group_entry(
         cluster.ok_or_else(|| AdminError::retryable("this node is not part of a cluster yet"))?;
     Ok(GroupEntry {
         number,
-        cluster_id: split_cluster_id(cluster),
+        cluster_id: cluster.halves(),
         addresses: member_addresses(context),
     })
 }
@@ -52,6 +46,19 @@ pub(super) fn local_group_entry(
 pub(super) fn member_addresses(context: &ClusterContext) -> Vec<String> {
     let members = context.membership().members.into_values();
     members.map(|member| member.address).collect()
+}
+
+/// Returns the routing table, or a single-group table if there is none yet.
+pub(super) fn current_table(context: &ClusterContext) -> Result<RoutingTable, AdminError> {
+    let stored = with_machine(context, |machine| machine.routing().cloned());
+    let local_entry = local_group_entry(context, GroupId(0))?;
+    Ok(stored
+        .flatten()
+        .unwrap_or_else(|| RoutingTable::new(0, vec![local_entry], [])))
+}
+
+pub(super) fn rules(table: &RoutingTable) -> Vec<RoutingRule> {
+    table.rules().cloned().collect()
 }
 
 /// Commits `groups` and `rules` as the next version of the table.

@@ -28,6 +28,7 @@ pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
             Command::RecordQueueFault(Bytes::copy_from_slice(queue.as_str().as_bytes()))
         }
         LeaderCommand::SkipIds(count) => Command::SkipIds(*count),
+        LeaderCommand::RecordReplaced(cluster) => Command::RecordReplaced((*cluster).into()),
         LeaderCommand::ConfirmHealth(through) => Command::ConfirmHealth(through.0),
         LeaderCommand::Set(setting) => {
             let value = match *setting {
@@ -91,6 +92,7 @@ pub fn decode_leader_command(raw: &Bytes) -> Result<LeaderCommand, FrameError> {
             LeaderCommand::RecordQueueFault(TubeName::parse(&queue).map_err(|_| unknown())?)
         }
         Command::SkipIds(count) => LeaderCommand::SkipIds(count),
+        Command::RecordReplaced(cluster) => LeaderCommand::RecordReplaced(cluster.into()),
         Command::ConfirmHealth(through) => LeaderCommand::ConfirmHealth(Timestamp(through)),
         Command::Set(setting) => LeaderCommand::Set(match setting.value.ok_or_else(unknown)? {
             Value::PutsRefused(refused) => Setting::PutsRefused(refused),
@@ -165,6 +167,10 @@ mod tests {
             LeaderCommand::RecordFault,
             LeaderCommand::RecordQueueFault(TubeName::default_tube()),
             LeaderCommand::SkipIds(9),
+            LeaderCommand::RecordReplaced(trellis_queue::ReplacedCluster {
+                group: GroupId(3),
+                cluster_id: [4, 5],
+            }),
             LeaderCommand::OrphanReservations {
                 incarnation,
                 until: Timestamp(8),

@@ -1,9 +1,29 @@
 //! Converts the routing table to and from protobuf.
 
-use trellis_queue::{GroupEntry, RoutingRule, RoutingTable};
+use trellis_queue::{GroupEntry, ReplacedCluster, RoutingRule, RoutingTable};
 use trellis_types::GroupId;
 
 use crate::pb::{self, routing_table as proto};
+
+impl From<ReplacedCluster> for pb::ReplacedCluster {
+    fn from(cluster: ReplacedCluster) -> Self {
+        let [cluster_high, cluster_low] = cluster.cluster_id;
+        Self {
+            group: cluster.group.0.into(),
+            cluster_high,
+            cluster_low,
+        }
+    }
+}
+
+impl From<pb::ReplacedCluster> for ReplacedCluster {
+    fn from(cluster: pb::ReplacedCluster) -> Self {
+        Self {
+            group: GroupId(u16::try_from(cluster.group).unwrap_or(u16::MAX)),
+            cluster_id: [cluster.cluster_high, cluster.cluster_low],
+        }
+    }
+}
 
 impl From<&RoutingTable> for pb::RoutingTable {
     fn from(table: &RoutingTable) -> Self {

@@ -85,6 +85,7 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, RowError> {
             first_level_3_job: row.first_level_3_job,
             history_bytes_max: row.history_bytes_max,
             history_cluster_id: row.history_cluster_id,
+            replaced_clusters: row.replaced_clusters.into_iter().map(Into::into).collect(),
             retention_pauses: (row.retention_pauses.iter())
                 .map(|pause| RetentionPause {
                     from: Timestamp(pause.from),
@@ -176,6 +177,12 @@ fn encode_meta(row: &MetaRow) -> pb::MetaRow {
         history_bytes_max: row.history_bytes_max,
         history_cluster_id: row.history_cluster_id,
         first_level_3_job: row.first_level_3_job,
+        replaced_clusters: row
+            .replaced_clusters
+            .iter()
+            .copied()
+            .map(Into::into)
+            .collect(),
         retention_pauses: (row.retention_pauses.iter())
             .map(|pause| pb::RetentionPause {
                 from: pause.from.0,
@@ -382,6 +389,10 @@ mod tests {
                 first_level_3_job: 0,
                 history_bytes_max: Some(0),
                 history_cluster_id: 18,
+                replaced_clusters: vec![trellis_queue::ReplacedCluster {
+                    group: trellis_types::GroupId(21),
+                    cluster_id: [22, 23],
+                }],
                 retention_pauses: vec![RetentionPause {
                     from: Timestamp(19),
                     until: Timestamp(20),

@@ -17,7 +17,7 @@ mod writer;
 pub use compose::compose_backup;
 pub use error::BackupError;
 pub use load::load_backup;
-pub use reader::{BackupReader, find_trailer};
+pub use reader::{BackupLineage, BackupReader, find_trailer};
 pub use restore::{NewNode, RestoreError, RestoreSummary, contains_node, restore};
 pub(crate) use writer::BackupWriter;
 

@@ -5,12 +5,27 @@ use std::io::{self, Read, Seek, SeekFrom};
 use bytes::Bytes;
 use prost::Message;
 use trellis_consensus::UnsupportedLevelError;
-use trellis_rpc::pb::{self, backup_marker::Marker};
+use trellis_queue::Row;
+use trellis_rpc::{
+    ClusterId,
+    codec::decode_row,
+    pb::{self, backup_marker::Marker},
+};
+use trellis_types::GroupId;
 
 use super::{
     BLOCK_BYTES_MAX, BackupError, LAYOUT_VERSION, MARKER_BYTES_MAX, MARKER_PREFIX,
     SKIPPABLE_FRAME_MAGIC,
 };
+
+/// Which shard a backup belongs to, and which clusters preceded the one that wrote it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupLineage {
+    /// 0 for an unsharded cluster.
+    pub group: GroupId,
+    /// The clusters from which it was restored or recovered, oldest first.
+    pub ancestors: Vec<ClusterId>,
+}
 
 /// Reads a backup block by block, verifying the number and checksum of each. It also exposes the raw bytes, so that a
 /// caller can copy the backup while checking it.
@@ -26,6 +41,7 @@ pub struct BackupReader<R> {
     /// The marker of the current block. Its number is 0 before the first block.
     block: pb::BackupBlock,
     trailer: Option<pb::BackupTrailer>,
+    lineage: Option<BackupLineage>,
 }
 
 impl<R: Read> BackupReader<R> {
@@ -39,6 +55,7 @@ impl<R: Read> BackupReader<R> {
             header: pb::BackupHeader::default(),
             block: pb::BackupBlock::default(),
             trailer: None,
+            lineage: None,
         }
     }
 
@@ -74,6 +91,11 @@ impl<R: Read> BackupReader<R> {
     /// Returns the trailer with the backup's totals, or `None` until all blocks have been read.
     pub fn trailer(&self) -> Option<&pb::BackupTrailer> {
         self.trailer.as_ref()
+    }
+
+    /// Returns the backup's shard and ancestors, or `None` until the first block has been read.
+    pub fn lineage(&self) -> Option<&BackupLineage> {
+        self.lineage.as_ref()
     }
 
     /// Returns the number of jobs up to and including the current block.
@@ -113,6 +135,9 @@ impl<R: Read> BackupReader<R> {
                     return Err(BackupError::damaged(self.location(), "checksum mismatch"));
                 }
                 self.block = block;
+                if self.block.number == 1 {
+                    self.lineage = self.read_lineage()?;
+                }
                 Ok(true)
             }
             Marker::Trailer(trailer) => {
@@ -147,6 +172,24 @@ impl<R: Read> BackupReader<R> {
         .map_err(|error| damaged(&error))?;
         let records = pb::BackupRecords::decode(Bytes::from(decompressed));
         Ok(records.map_err(|error| damaged(&error))?.records)
+    }
+
+    /// Reads the meta row, with which the backups of all releases begin.
+    fn read_lineage(&self) -> Result<Option<BackupLineage>, BackupError> {
+        let meta = self
+            .records()?
+            .iter()
+            .find_map(|record| match decode_row(&record.row) {
+                Ok(Row::Meta(meta)) => Some(meta),
+                _ => None,
+            });
+        Ok(meta.map(|meta| BackupLineage {
+            group: meta.group(),
+            ancestors: (meta.replaced_clusters.iter())
+                .filter(|replaced| replaced.group == meta.group())
+                .map(|replaced| ClusterId::from_halves(replaced.cluster_id))
+                .collect(),
+        }))
     }
 
     /// Describes the part that is being read, for error messages.

@@ -11,9 +11,9 @@ use std::path::Path;
 
 use prost::Message as _;
 use trellis_consensus::{Member, Membership, Position};
-use trellis_queue::{FEATURE_LEVEL, Key, Machine, MetaRow, Row};
+use trellis_queue::{FEATURE_LEVEL, Key, Machine, MetaRow, ReplacedCluster, Row};
 use trellis_rpc::{ClusterId, codec::append_row, pb};
-use trellis_types::{Epoch, NodeId, Timestamp};
+use trellis_types::{Epoch, GroupId, NodeId, Timestamp};
 
 use super::{BackupError, BackupReader, load::load_backup};
 use crate::data_dir::{self, RESTORE_MARKER};
@@ -44,6 +44,8 @@ pub struct RestoreSummary {
     pub node: NodeId,
     /// The number of restored jobs.
     pub jobs: u64,
+    /// The restored shard, or `None` if the cluster is not sharded.
+    pub group: Option<GroupId>,
 }
 
 /// A restore has failed, and has created no node.
@@ -160,7 +162,7 @@ fn unpack<R: Read>(
         replaced_cluster: source_cluster(&header),
     };
     let mut finish = || {
-        state.finish(&mut machine, Timestamp(header.written_at_ms))?;
+        state.finish(&mut machine, &header)?;
         let log = SegmentLog::open(&dir.join("log"), &options.log)?;
         let mut ops = vec![identity.to_log_op()];
         ops.extend(empty_log_ops(position, id));
@@ -174,6 +176,7 @@ fn unpack<R: Read>(
         cluster,
         node: id,
         jobs: server.ready + server.reserved + server.delayed + server.buried,
+        group: machine.routing().map(|_| machine.group()),
     })
 }
 
@@ -246,8 +249,10 @@ impl StateImport {
 
     /// Adapts the state to the new cluster and flushes it. `machine` must have been loaded from the same rows.
     ///
-    /// This discards the message history, raises the feature level, skips job IDs and pauses retention.
-    fn finish(&mut self, machine: &mut Machine, backup_time: Timestamp) -> io::Result<()> {
+    /// This discards the message history, raises the feature level, skips job IDs, pauses retention, and records
+    /// the cluster that wrote the backup as replaced.
+    fn finish(&mut self, machine: &mut Machine, header: &pb::BackupHeader) -> io::Result<()> {
+        let backup_time = Timestamp(header.written_at_ms);
         self.write_window()?;
         for key in machine.discard_history() {
             let buffer = &mut self.window.encoded_rows;
@@ -262,6 +267,12 @@ impl StateImport {
         // At an older level, the first entry would count every delivery in the backup as timed out.
         new_meta.raise_level(FEATURE_LEVEL);
         new_meta.skip_ids(id_gap(machine));
+        if let Some(cluster) = source_cluster(header) {
+            new_meta.record_replaced(ReplacedCluster {
+                group: machine.group(),
+                cluster_id: cluster.halves(),
+            });
+        }
         // Retention periods ran until the backup was taken. The wall clock may be ahead of cluster time, so the pause
         // starts no later than just before the next timer.
         let next_timer = machine.next_due().map(|next_timer| next_timer.before_ms(1));

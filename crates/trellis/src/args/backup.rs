@@ -30,6 +30,9 @@ pub(crate) enum BackupCommand {
         source: PathBuf,
         /// A new file, a directory in which the copy is named after the backup's time, or - for standard output.
         destination: PathBuf,
+        /// Use only a backup of this shard. Required if the directory has backups of several.
+        #[arg(long, value_name = "N")]
+        group: Option<u16>,
         /// Replace the destination file if it exists.
         #[arg(long)]
         force: bool,
@@ -40,6 +43,9 @@ pub(crate) enum BackupCommand {
     Info {
         /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
+        /// Use only a backup of this shard. Required if the directory has backups of several.
+        #[arg(long, value_name = "N")]
+        group: Option<u16>,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -50,6 +56,9 @@ pub(crate) enum BackupCommand {
     Verify {
         /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
+        /// Use only a backup of this shard. Required if the directory has backups of several.
+        #[arg(long, value_name = "N")]
+        group: Option<u16>,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -61,6 +70,10 @@ pub(crate) enum BackupCommand {
 pub(crate) struct SaveArgs {
     /// New file, directory in which to create a timestamped file, or - for standard output.
     pub file: PathBuf,
+    /// Back up every shard through this node, each into a subdirectory group-N of the existing directory FILE. If a
+    /// shard fails, the others are still saved.
+    #[arg(long)]
+    pub all_groups: bool,
     /// Replace the file if it exists.
     #[arg(long)]
     pub force: bool,

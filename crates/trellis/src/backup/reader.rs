@@ -75,6 +75,7 @@ pub(crate) fn verify_file(file: &Path, is_quiet: bool) -> Result<Value, Failure>
     Ok(summary::to_json(
         &name,
         reader.header(),
+        reader.lineage(),
         reader.trailer(),
         reader.bytes_read(),
     ))

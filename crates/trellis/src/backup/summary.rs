@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use trellis_rpc::{ClusterId, pb};
+use trellis_store::BackupLineage;
 use trellis_types::NodeId;
 
 use crate::utc;
@@ -11,6 +12,7 @@ use crate::utc;
 pub(crate) fn to_json(
     name: &str,
     header: &pb::BackupHeader,
+    lineage: Option<&BackupLineage>,
     trailer: Option<&pb::BackupTrailer>,
     bytes: u64,
 ) -> Value {
@@ -30,6 +32,11 @@ pub(crate) fn to_json(
         "index": position.index,
         "digest": format!("{:016x}", header.digest),
     });
+    if let Some(lineage) = lineage {
+        let ancestors = lineage.ancestors.iter();
+        report["group"] = lineage.group.0.into();
+        report["ancestors"] = ancestors.map(ToString::to_string).collect();
+    }
     if let Some(trailer) = trailer {
         report["jobs"] =
             (trailer.ready + trailer.reserved + trailer.delayed + trailer.buried).into();
@@ -52,6 +59,9 @@ pub(crate) fn cluster_id(header: &pb::BackupHeader) -> Option<ClusterId> {
 pub(crate) fn format_info(report: &Value) -> String {
     let text = |key: &str| report[key].as_str().unwrap_or("unknown").to_owned();
     let age = utc::format_age(report["written_ms"].as_u64().unwrap_or_default());
+    let group = report["group"]
+        .as_u64()
+        .map_or("unknown".to_owned(), |group| group.to_string());
     let jobs = match report["jobs"].as_u64() {
         Some(jobs) => format!(
             "{jobs} jobs: {} ready, {} reserved, {} delayed, {} buried; {} bytes of bodies",
@@ -64,7 +74,7 @@ pub(crate) fn format_info(report: &Value) -> String {
         None => "the number of jobs is unknown".to_owned(),
     };
     format!(
-        "{jobs}\nwritten {} ({age} ago) by {}, Trellis {}\ncluster {}, entry {}/{}, digest {}\n{} bytes\n",
+        "{jobs}\nwritten {} ({age} ago) by {}, Trellis {}\nshard {group}, cluster {}, entry {}/{}, digest {}\n{} bytes\n",
         text("written"),
         text("name"),
         text("version"),

@@ -34,6 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Runs `trellis restore`.
 pub(crate) fn run(
     file: &Path,
+    group: Option<u16>,
     if_empty: bool,
     as_json: bool,
     serve: &ServeArgs,
@@ -51,7 +52,7 @@ pub(crate) fn run(
     }
     restrict_umask();
     // A failed restore leaves the data directory empty, so an older backup can be tried next.
-    backup::with_latest(file, |file| restore_file(file, &settings, as_json))
+    backup::with_latest(file, group, |file| restore_file(file, &settings, as_json))
 }
 
 fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), Failure> {
@@ -80,7 +81,13 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
         RestoreError::Backup(error) => backup_failure(&name, &error),
     })?;
     if as_json {
-        let mut report = summary::to_json(&name, &header, reader.trailer(), reader.bytes_read());
+        let mut report = summary::to_json(
+            &name,
+            &header,
+            reader.lineage(),
+            reader.trailer(),
+            reader.bytes_read(),
+        );
         report["restored"] = true.into();
         report["new_cluster"] = restored.cluster.to_string().into();
         report["new_node"] = restored.node.to_string().into();
@@ -95,6 +102,11 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
         restored.cluster,
         settings.name,
     ));
+    if let Some(group) = restored.group {
+        print(&format!(
+            "this is shard {group}: once it serves, reconnect it to the other shards with `trellis group replace`\n"
+        ));
+    }
     Ok(())
 }
 

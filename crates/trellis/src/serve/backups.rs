@@ -1,4 +1,4 @@
-//! Streams backups of a running node to the admin port.
+//! Streams backups of a running node to the admin port and to other shards.
 //!
 //! A backup captures the state between two log entries. A low-priority thread then writes it to a bounded channel while
 //! the node keeps serving. A node runs one backup at a time.
@@ -64,6 +64,7 @@ impl BackupSource {
 
     /// Enables backups, once the node has started.
     pub(super) fn attach(&self, node: Node, state: Arc<RocksStateStore>) {
+        node.groups().set_backups(Arc::new(self.clone()));
         // Startup calls this only once, so the slot is empty.
         let _ = self.node.set((node, state));
     }

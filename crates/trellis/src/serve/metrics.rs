@@ -70,6 +70,11 @@ impl MetricsCollector {
             )
         })?;
         let mut gauges = status_gauges(&status, &server, &counters);
+        gauges.push((
+            "unreachable_groups",
+            "Other shards that this node cannot reach",
+            i64::try_from(node.groups().unreachable().len()).unwrap_or(i64::MAX),
+        ));
         gauges.extend(tubes.gauges());
         let health = self.push.get().map(|push| QueueHealth::collect(node, push));
         gauges.extend(health.iter().flat_map(health_gauges));

@@ -165,7 +165,7 @@ impl Groups {
 
 /// Returns a group's addresses in the order in which to try them. The first one depends on this node's ID, which
 /// spreads the load.
-pub(super) fn rotated_addresses(
+pub(crate) fn rotated_addresses(
     node_id: NodeId,
     group: &GroupEntry,
     rotation: usize,
@@ -230,7 +230,7 @@ fn peer_channel(
 }
 
 /// Whether the peer runs a version that supports groups but not forwarding.
-fn is_unsupported(status: &Status) -> bool {
+pub(super) fn is_unsupported(status: &Status) -> bool {
     status.code() == Code::Unimplemented || responder_cluster(status).is_some()
 }
 

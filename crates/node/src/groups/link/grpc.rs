@@ -7,37 +7,33 @@ use trellis_rpc::{
     sender_cluster,
 };
 
-use super::{forward, server::serve};
-use crate::groups::{
-    Groups,
-    admin::route_change,
-    rollout,
-    table::{split_cluster_id, with_machine},
-};
+use super::{backup, forward, server::serve};
+use crate::groups::{Groups, admin::route_change, lineage::Lineage, rollout, table::with_machine};
 
 pub(crate) struct LinkService(pub(crate) Groups);
 
 impl LinkService {
-    /// Accepts callers from this cluster and from the groups in the routing table. With `may_be_new`, a cluster without
-    /// a routing table accepts any caller, so that it can be added as a group.
-    fn check_caller(&self, metadata: &MetadataMap, may_be_new: bool) -> Result<(), Status> {
-        let theirs = sender_cluster(metadata);
-        let is_known = theirs.is_some_and(|theirs| {
-            self.0.context.cluster() == Some(theirs)
-                || with_machine(&self.0.context, |machine| {
-                    machine.routing().is_some_and(|table| {
-                        let mut groups = table.groups.iter();
-                        groups.any(|group| group.cluster_id == split_cluster_id(theirs))
-                    })
-                })
-                .unwrap_or(false)
+    /// Accepts callers from this cluster, and from the groups in the routing table unless this cluster was replaced.
+    fn check_caller(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        self.check(metadata, |lineage, theirs| {
+            lineage.trusts(theirs) && !lineage.is_superseded()
+        })
+    }
+
+    /// Accepts callers from this cluster, and those whose cluster ID `accepts` accepts.
+    fn check(
+        &self,
+        metadata: &MetadataMap,
+        accepts: impl FnOnce(&Lineage, [u64; 2]) -> bool,
+    ) -> Result<(), Status> {
+        let context = &self.0.context;
+        let clusters = context.cluster().zip(sender_cluster(metadata));
+        let is_accepted = clusters.is_some_and(|(ours, theirs)| {
+            ours == theirs
+                || with_machine(context, |machine| Lineage::local(machine, ours))
+                    .is_some_and(|lineage| accepts(&lineage, theirs.halves()))
         });
-        let is_new = || {
-            may_be_new
-                && with_machine(&self.0.context, |machine| machine.routing().is_none())
-                    .unwrap_or(false)
-        };
-        match is_known || is_new() {
+        match is_accepted {
             true => Ok(()),
             false => Err(Status::failed_precondition(
                 "this node is not sharded with the calling cluster",
@@ -50,13 +46,14 @@ impl LinkService {
 impl Link for LinkService {
     type SessionsStream = BoxStream<'static, Result<pb::LinkEventBatch, Status>>;
     type PassStream = BoxStream<'static, Result<pb::ForwardedChunk, Status>>;
+    type BackupStream = BoxStream<'static, Result<pb::BackupChunk, Status>>;
     type WorkStream = BoxStream<'static, Result<pb::WorkerDownstream, Status>>;
 
     async fn sessions(
         &self,
         request: Request<Streaming<pb::LinkRequestBatch>>,
     ) -> Result<Response<Self::SessionsStream>, Status> {
-        self.check_caller(request.metadata(), false)?;
+        self.check_caller(request.metadata())?;
         serve(&self.0.data_plane, request.into_inner()).map(Response::new)
     }
 
@@ -64,15 +61,44 @@ impl Link for LinkService {
         &self,
         request: Request<pb::ProbeRequest>,
     ) -> Result<Response<pb::ProbeReply>, Status> {
-        self.check_caller(request.metadata(), false)?;
-        Ok(Response::new(self.0.data_plane.probe_reply()))
+        self.check_caller(request.metadata())?;
+        let cluster = self.0.context.cluster();
+        let [cluster_high, cluster_low] = cluster.map_or([0, 0], |cluster| cluster.halves());
+        Ok(Response::new(pb::ProbeReply {
+            cluster_high,
+            cluster_low,
+            ..self.0.data_plane.probe_reply()
+        }))
+    }
+
+    async fn backup(
+        &self,
+        request: Request<pb::BackupRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        self.check_caller(request.metadata())?;
+        backup::serve_backup(&self.0, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn backup_stored(
+        &self,
+        request: Request<pb::BackupStoredRequest>,
+    ) -> Result<Response<pb::BackupStoredReply>, Status> {
+        self.check_caller(request.metadata())?;
+        backup::source(&self.0)?.record_stored();
+        Ok(Response::new(pb::BackupStoredReply {}))
     }
 
     async fn adopt(
         &self,
         request: Request<pb::AdoptRequest>,
     ) -> Result<Response<pb::AdoptReply>, Status> {
-        self.check_caller(request.metadata(), true)?;
+        // Any cluster may read the status. One without a routing table accepts any table, so that it can be added.
+        let has_table = with_machine(&self.0.context, |machine| machine.routing().is_some());
+        if request.get_ref().table.is_some() && has_table != Some(false) {
+            self.check(request.metadata(), Lineage::trusts)?;
+        }
         rollout::serve_adopt(&self.0.context, request.into_inner())
             .await
             .map(Response::new)
@@ -82,7 +108,7 @@ impl Link for LinkService {
         &self,
         request: Request<pb::GroupChangeRequest>,
     ) -> Result<Response<pb::ChangeReply>, Status> {
-        self.check_caller(request.metadata(), false)?;
+        self.check_caller(request.metadata())?;
         route_change(&self.0.context, request.into_inner())
             .await
             .map(Response::new)
@@ -92,7 +118,7 @@ impl Link for LinkService {
         &self,
         request: Request<pb::ForwardedRequest>,
     ) -> Result<Response<Self::PassStream>, Status> {
-        self.check_caller(request.metadata(), false)?;
+        self.check_caller(request.metadata())?;
         forward::serve_request(&self.0, request.into_inner())
             .await
             .map(Response::new)
@@ -102,7 +128,7 @@ impl Link for LinkService {
         &self,
         request: Request<Streaming<pb::WorkerUpstream>>,
     ) -> Result<Response<Self::WorkStream>, Status> {
-        self.check_caller(request.metadata(), false)?;
+        self.check_caller(request.metadata())?;
         forward::serve_worker(&self.0, request.into_inner())
             .await
             .map(Response::new)

@@ -4,6 +4,7 @@
 //! ends, `codec` is its format, and `pool` holds a node's outgoing links. `session` implements a group session, both
 //! behind a link and in the home group. `forward` carries HTTP API traffic, and `grpc` receives all incoming calls.
 
+mod backup;
 pub(super) mod client;
 mod codec;
 pub(super) mod forward;

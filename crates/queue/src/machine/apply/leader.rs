@@ -32,6 +32,11 @@ impl Machine {
                     self.meta.skip_ids(*count);
                 }
             }
+            LeaderCommand::RecordReplaced(cluster) => {
+                if self.at_level_4() {
+                    self.meta.record_replaced(*cluster);
+                }
+            }
             LeaderCommand::ConfirmHealth(through) => self.confirm_health(*through, out),
             // `apply` has already advanced the time and fired the timers.
             LeaderCommand::Tick => {}

@@ -58,6 +58,11 @@ fn fingerprint(row: &Row) -> u64 {
                 hash.write_tagged(6, pause.from.0);
                 hash.write_tagged(7, pause.until.0);
             }
+            for replaced in &row.replaced_clusters {
+                hash.write_tagged_option(12, Some(u64::from(replaced.group.0)));
+                hash.write_u64(replaced.cluster_id[0]);
+                hash.write_u64(replaced.cluster_id[1]);
+            }
             hash.finish()
         }
         Row::Tube(row) => {

@@ -2,14 +2,17 @@
 
 use trellis_types::{GroupId, limits};
 
-use crate::{MisplacedTube, RoutingTable, machine::Machine};
+use crate::{MisplacedTube, ReplacedCluster, RoutingTable, machine::Machine};
 
 impl Machine {
-    /// Returns this cluster's group number, which is stored in the high bits of the next job ID. It is 0 in an
-    /// unsharded cluster.
+    /// Returns this cluster's group number. It is 0 in an unsharded cluster.
     pub fn group(&self) -> GroupId {
-        let last = self.meta.next_job.saturating_sub(1);
-        GroupId(u16::try_from(last >> limits::JOB_SEQUENCE_BITS).unwrap_or(u16::MAX))
+        self.meta.group()
+    }
+
+    /// See [`MetaRow::replaced_clusters`](crate::MetaRow::replaced_clusters).
+    pub fn replaced_clusters(&self) -> &[ReplacedCluster] {
+        &self.meta.replaced_clusters
     }
 
     /// Returns the routing table, or `None` in an unsharded cluster.

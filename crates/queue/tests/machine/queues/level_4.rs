@@ -156,6 +156,21 @@ fn skipped_ids_are_never_assigned() {
 }
 
 #[test]
+fn a_replaced_cluster_is_recorded_once() {
+    let replaced = trellis_queue::ReplacedCluster {
+        group: trellis_types::GroupId(0),
+        cluster_id: [1, 2],
+    };
+    for (level, expected) in [(3, &[][..]), (4, &[replaced])] {
+        let (mut fixture, _) = setup_at_level(level);
+        for _ in 0..2 {
+            fixture.apply_leader_command(LeaderCommand::RecordReplaced(replaced));
+        }
+        assert_eq!(fixture.machine.replaced_clusters(), expected);
+    }
+}
+
+#[test]
 fn a_message_fails_if_its_proxy_never_returns() {
     let (mut fixture, worker) = setup();
     fixture.configure_queue(worker, "mail", two_retries());

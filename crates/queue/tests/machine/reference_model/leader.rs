@@ -71,6 +71,7 @@ impl ReferenceModel {
             | LeaderCommand::RecordFault
             | LeaderCommand::RecordQueueFault(_)
             | LeaderCommand::SkipIds(_)
+            | LeaderCommand::RecordReplaced(_)
             | LeaderCommand::ConfirmHealth(_)
             | LeaderCommand::JoinGroups(_)
             | LeaderCommand::SetRouting(_) => {}

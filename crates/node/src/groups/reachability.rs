@@ -1,0 +1,87 @@
+//! Checks regularly whether this node can reach each other group, for its status and metrics.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{sleep_until, timeout};
+use tonic::Code;
+use trellis_consensus::time;
+use trellis_queue::{GroupEntry, RoutingTable};
+use trellis_rpc::pb;
+use trellis_types::GroupId;
+
+use super::{
+    Groups, UnreachableGroup,
+    link::forward::{forwarding_client, rotated_addresses},
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Keeps [`Groups::unreachable`] up to date, once the cluster is sharded.
+pub(crate) async fn check_other_groups(groups: Groups) {
+    let mut tables = groups.data_plane.0.sharding.subscribe();
+    if tables.wait_for(Option::is_some).await.is_err() {
+        return;
+    }
+    loop {
+        sleep_until(time::next_tick(CHECK_INTERVAL)).await;
+        let Some((home, table)) = groups.routing() else {
+            continue;
+        };
+        let others = (table.groups.iter())
+            .filter(|group| group.number != home && !group.addresses.is_empty());
+        let checks = others.map(|group| check_group(&groups, &table, home, group));
+        let unreachable = join_all(checks.collect::<Vec<_>>()).await;
+        *groups.unreachable.lock() = unreachable.into_iter().flatten().collect();
+    }
+}
+
+/// Probes the group's nodes in turn. Returns `None` as soon as one serves clients.
+async fn check_group(
+    groups: &Groups,
+    table: &RoutingTable,
+    home: GroupId,
+    group: &GroupEntry,
+) -> Option<UnreachableGroup> {
+    let number = group.number;
+    let mut reason = None;
+    for address in rotated_addresses(groups.context.id(), group, 0) {
+        let probe = async {
+            let mut client = forwarding_client(groups, table, address)?;
+            client.probe(pb::ProbeRequest {}).await
+        };
+        match timeout(CHECK_TIMEOUT, probe).await {
+            Ok(Ok(reply)) => {
+                let reply = reply.into_inner();
+                let cluster_id = [reply.cluster_high, reply.cluster_low];
+                reason = Some(if cluster_id != [0, 0] && cluster_id != group.cluster_id {
+                    format!(
+                        "another copy of it runs at {address}; to use that copy, run `trellis group replace {number} \
+                         {address}`"
+                    )
+                } else if reply.node == 0 {
+                    format!(
+                        "{address} responds, but serves no clients; the shard may have lost its quorum"
+                    )
+                } else {
+                    return None;
+                });
+            }
+            // A node that supports only feature level 2 has no `Probe` call.
+            Ok(Err(status)) if status.code() == Code::Unimplemented => return None,
+            Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
+                reason = Some(format!(
+                    "the cluster at {address} does not accept this one as shard {home}; after a restore or recovery, \
+                     run `trellis group replace`"
+                ));
+            }
+            _ => {}
+        }
+    }
+    let addresses = group.addresses.join(", ");
+    Some(UnreachableGroup {
+        group: number,
+        reason: reason.unwrap_or_else(|| format!("no node responds at {addresses}")),
+    })
+}
