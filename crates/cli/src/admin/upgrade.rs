@@ -33,7 +33,8 @@ pub struct CheckArgs {
     /// Only warn if voters are unavailable. Use this for an upgrade that repairs the cluster.
     #[arg(long)]
     allow_missing: bool,
-    /// Succeed if no node responds or none belongs to a cluster, as before the first installation.
+    /// Succeed if every address is an unknown name, refuses the connection, or is a node without a cluster, as before
+    /// the first installation. A timeout or a closed connection still fails.
     #[arg(long)]
     allow_no_cluster: bool,
     /// Retry a failing check for up to this long.
@@ -120,13 +121,13 @@ fn connect_to_all(admin: &AdminArgs) -> Result<Vec<Client>, Failure> {
 }
 
 /// Returns the status of the leader, or else of the member with the most recent information. The inner error means that
-/// no cluster was found. The outer one means that a server refused the request or is not an admin port, so nothing is
-/// known.
+/// no cluster was found. The outer one means that a server did not respond, refused the request or is not an admin
+/// port, so nothing is known.
 fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
     let responses: Vec<_> = thread::scope(|scope| {
         let requests: Vec<_> = clients
             .iter()
-            .map(|client| scope.spawn(move || client.get("/v1/status")))
+            .map(|client| scope.spawn(move || client.get_if_listening("/v1/status")))
             .collect();
         requests
             .into_iter()
@@ -138,15 +139,19 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
     let mut refused = None;
     for response in responses {
         match response {
-            // A node that is starting has no status.
-            Ok(response) if response.status == 503 => {
+            // A node that is starting has no status. A 503 in another format comes from a proxy.
+            Ok(Ok(response)) if response.status == 503 && response.body["again"].is_boolean() => {
                 no_cluster = response.into_result().err().unwrap_or(no_cluster);
             }
-            Ok(response) => match response.into_result().and_then(parse) {
+            Ok(Ok(response)) => match response.into_result().and_then(parse) {
                 Ok(status) => statuses.extend(status),
                 Err(failure) => refused = Some(failure),
             },
-            Err(failure) => no_cluster = failure,
+            Ok(Err(failure)) => no_cluster = failure,
+            Err(mut failure) => {
+                failure.message += ", and that admin_allow, a network policy or a service mesh does not block this client";
+                refused = Some(failure);
+            }
         }
     }
     let best = statuses
@@ -249,6 +254,31 @@ mod tests {
         let quarantined = serde_json::json!({ "name": "a", "stage": "quarantined" });
         assert!(matches!(parse(quarantined), Ok(None)));
         assert!(parse(serde_json::json!({ "name": "a" })).is_err());
+    }
+
+    #[test]
+    fn only_a_refused_connection_means_no_cluster() {
+        use std::{
+            io::{Read as _, Write as _},
+            net::TcpListener,
+        };
+
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
+        let check = || best_status(&[Client::anonymous(&address, READ_TIMEOUT)]);
+        let from_proxy = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n";
+        for response in ["", from_proxy] {
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    let (mut stream, _) = listener.accept().expect("a connection");
+                    let _ = stream.read(&mut [0; 1024]);
+                    stream.write_all(response.as_bytes()).expect("a write");
+                });
+                assert!(check().is_err(), "{response:?}");
+            });
+        }
+        drop(listener);
+        assert!(matches!(check(), Ok(Err(_))));
     }
 
     fn cluster(voters: u64) -> Status {

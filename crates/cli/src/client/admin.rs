@@ -23,6 +23,26 @@ impl Client {
         self.admin_request(Method::GET, path, String::new())
     }
 
+    /// Sends a `GET` request to the current node only. The inner error means that no node listens at its address. After
+    /// the outer one, such as a timeout or a closed connection, a node may be running there.
+    pub(crate) fn get_if_listening(
+        &self,
+        path: &str,
+    ) -> Result<Result<AdminResponse, Failure>, Failure> {
+        let url = self
+            .nodes
+            .starting_at_current()
+            .next()
+            .map_or("", |(_, url)| url);
+        match self.exchange(url, &RawRequest::get(path), None) {
+            Ok(reply) => Ok(Ok(reply.into())),
+            Err(error) => match NoResponse::new(url, Port::Admin, error) {
+                error if error.is_absent => Ok(Err(error.into())),
+                error => Err(error.into()),
+            },
+        }
+    }
+
     /// Like [`Self::get`], but for a client of the API port. The route must exist on both ports.
     pub(crate) fn get_from_api(&self, path: &str) -> Result<AdminResponse, Failure> {
         Ok(self.send(Port::Api, &RawRequest::get(path))?.into())

@@ -182,6 +182,8 @@ pub(super) struct NoResponse {
     pub(super) message: String,
     /// Whether the connection failed before any part of the request was sent.
     pub(super) is_unsent: bool,
+    /// Whether the host name is unknown or the connection was refused, which shows that no node listens there.
+    pub(super) is_absent: bool,
 }
 
 impl NoResponse {
@@ -190,12 +192,14 @@ impl NoResponse {
             error,
             ureq::Error::HostNotFound | ureq::Error::Timeout(Timeout::Resolve | Timeout::Connect)
         );
+        let is_unknown_host = matches!(error, ureq::Error::HostNotFound);
         let text = error.to_string();
         let error = error.into_io();
         if let Some(cause) = trellis_tls::handshake_failure(&error) {
             return Self {
                 message: format!("cannot connect to {url}: {cause}"),
                 is_unsent: false,
+                is_absent: false,
             };
         }
         let port = match port {
@@ -205,8 +209,25 @@ impl NoResponse {
         Self {
             message: format!("no response from {url} ({text}); check that this is a node's {port}"),
             is_unsent: is_unsent || error.kind() == ErrorKind::ConnectionRefused,
+            is_absent: is_unknown_host
+                || is_unknown_name(&text)
+                || error.kind() == ErrorKind::ConnectionRefused,
         }
     }
+}
+
+/// Whether the resolver answered that a name does not exist, as opposed to failing. The standard library reports this
+/// only as the C library's text, which differs between glibc, musl and macOS.
+fn is_unknown_name(error: &str) -> bool {
+    [
+        "Name or service not known",
+        "No address associated with hostname",
+        "Name does not resolve",
+        "Name has no usable address",
+        "nodename nor servname provided",
+    ]
+    .iter()
+    .any(|text| error.contains(text))
 }
 
 impl From<NoResponse> for Failure {
