@@ -37,7 +37,7 @@ pub struct Causes {
 /// Messages whose last errors differ only in numbers and IDs.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Cause {
-    /// The error, with `#` for each number and ID. The filter `cause` selects these messages.
+    /// The error, with `#` for each number and ID other than a status code. The filter `cause` selects these messages.
     pub cause: String,
     /// The number of messages.
     pub count: u64,
@@ -49,8 +49,8 @@ pub struct Cause {
 
 /// Reduces an error text to its *cause*, by which similar errors are grouped.
 ///
-/// Each word that contains a digit, or looks like an email address, becomes `#`. The status in a leading `HTTP 503` is
-/// kept. Applying this function to a cause returns it unchanged.
+/// Each word that contains a digit, or looks like an email address, becomes `#`. Status codes are kept, because they
+/// tell different failures apart. Applying this function to a cause returns it unchanged.
 pub fn cause_of(error: &str) -> String {
     let is_joiner = |character: char| "-_.@+".contains(character);
     let mut cause = String::with_capacity(error.len());
@@ -72,9 +72,14 @@ pub fn cause_of(error: &str) -> String {
                     .trim_end_matches(is_joiner),
                 false => &rest[..first.len_utf8()],
             };
-            let is_status = cause == "HTTP "
-                && word.len() == 3
-                && word.bytes().all(|byte| byte.is_ascii_digit());
+            // A multi-line SMTP reply joins its two codes, as in `550-5.1.1`.
+            let word = match word.as_bytes() {
+                [b'4' | b'5', _, _, b'-', b'4' | b'5', b'.', ..] => &word[..3],
+                _ => word,
+            };
+            let end =
+                part.as_ptr().addr() - error.as_ptr().addr() + part.len() - rest.len() + word.len();
+            let is_status = is_status_code(&cause, word, &error[end..]);
             let is_variable = word.contains(|character: char| character.is_ascii_digit())
                 || (word.len() > 1 && word.contains('@'));
             match word {
@@ -90,6 +95,60 @@ pub fn cause_of(error: &str) -> String {
         true => NO_ERROR.to_owned(),
         false => cause,
     }
+}
+
+/// Whether `word` is a status code, judging by the text around it. In doubt it is one, because splitting a cause is
+/// harmless, whereas an action on a merged cause affects unrelated messages.
+fn is_status_code(before: &str, word: &str, after: &str) -> bool {
+    const REASON_PHRASES: [&str; 16] = [
+        "Bad ",
+        "Unauthorized",
+        "Payment Required",
+        "Forbidden",
+        "Not ",
+        "Method Not",
+        "Request ",
+        "Conflict",
+        "Gone",
+        "Unprocessable",
+        "Too Many",
+        "Internal Server",
+        "Service ",
+        "Gateway Time",
+        "Client Error",
+        "Server Error",
+    ];
+    if word.len() > 5 || !word.bytes().all(|byte| byte.is_ascii_digit()) {
+        return false;
+    }
+    let before = before.strip_suffix("/# ").unwrap_or(before);
+    let before = before.trim_end_matches(|character| " :=([\"'`".contains(character));
+    let previous = before
+        .rsplit(|character: char| !character.is_ascii_alphabetic())
+        .next();
+    let previous = previous.unwrap_or_default().to_ascii_lowercase();
+    let follows = |keywords: &[&str]| keywords.iter().any(|keyword| previous.ends_with(keyword));
+    let is_error_status = word.len() == 3 && word.starts_with(['4', '5']);
+    let after = after.trim_start();
+    follows(&["errno", "sqlstate", "error"])
+        || (word.len() <= 3 && follows(&["status", "code", "signal", "http", "smtp"]))
+        || (is_error_status
+            && (before.is_empty()
+                || follows(&[
+                    "exception",
+                    "response",
+                    "returned",
+                    "responded",
+                    "replied",
+                    "said",
+                    "failed",
+                    "with",
+                    "got",
+                    "received",
+                ])
+                || REASON_PHRASES
+                    .iter()
+                    .any(|phrase| after.starts_with(phrase))))
 }
 
 #[cfg(test)]
@@ -117,9 +176,26 @@ mod tests {
             ),
             (
                 "HTTP 503: request req_81 failed with 503",
-                "HTTP 503: request # failed with #",
+                "HTTP 503: request # failed with 503",
             ),
             ("HTTP 5031", "HTTP #"),
+            ("order 404 not found", "order # not found"),
+            ("job 7: status code 404", "job #: status code 404"),
+            (
+                r#"{"statusCode":429,"id":429}"#,
+                r#"{"statusCode":429,"id":#}"#,
+            ),
+            ("HTTP/1.1 502 after 502 ms", "HTTP/# 502 after # ms"),
+            ("421 4.7.0 try again", "421 # try again"),
+            (
+                "SMTPDataError: (550-5.1.1 no user 550)",
+                "SMTPDataError: (550-# no user #)",
+            ),
+            (
+                "GET /a/7 resulted in a `404 Not Found`",
+                "GET /a/# resulted in a `404 Not Found`",
+            ),
+            ("[Errno 111] exit status 137", "[Errno 111] exit status 137"),
             ("注文4711は無効\u{1b}", "注文#は無効?"),
         ] {
             assert_eq!(cause_of(error), cause);

@@ -105,7 +105,7 @@ pub struct Fail {
     )]
     #[schema(value_type = u32, required = false, maximum = 604_800)]
     pub delay_s: Option<u32>,
-    /// The error. The first 200 bytes are stored.
+    /// The error. Up to 200 bytes are stored; a longer text loses its middle.
     #[serde(default, deserialize_with = "text")]
     pub error: String,
 }
@@ -152,7 +152,7 @@ pub struct Reject {
     #[expect(missing_docs, reason = "utoipa would wrap the schema in `oneOf`")]
     #[schema(inline)]
     pub lease_id: Lease,
-    /// The error. The first 200 bytes are stored.
+    /// The error. Up to 200 bytes are stored; a longer text loses its middle.
     #[serde(default, deserialize_with = "text")]
     pub error: String,
 }

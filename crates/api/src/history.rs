@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use crate::{
     error::Problem,
-    exit::Exit,
+    exit::{Exit, ExitOutcome},
     fields::{check_length, message_id, parse_id},
     messages::{Message, MessageState},
     operation::QueryParams,
@@ -17,6 +17,9 @@ use crate::{
 
 /// The maximum length of the `text` parameter of a search.
 const TEXT_BYTES_MAX: usize = 1_000;
+
+/// The label in which a resent message has the ID of its original.
+pub const RESENT_FROM: &str = "resent_from";
 
 /// What happened to a message.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -165,11 +168,34 @@ pub struct SearchQuery {
     pub text: Option<String>,
     /// Search only finished messages. It cannot be combined with `list.state`.
     pub only_finished: bool,
+    /// Only finished messages that left the queue in this way. It implies `only_finished`.
+    pub outcome: Option<ExitOutcome>,
+    /// Only messages that finished, or if they have not, were sent, at or after this RFC 3339 time.
+    pub since: Option<String>,
+    /// As `since`, but before this time.
+    pub until: Option<String>,
+    /// Only messages with the label [`RESENT_FROM`].
+    pub only_resent: bool,
     /// The parameters that a search shares with a list. Without a state, all states are searched.
     pub list: MessageQuery,
 }
 
 impl SearchQuery {
+    /// Restricts the search to the state of a live message, to `finished`, or to one outcome.
+    pub fn set_state(&mut self, state: &str) -> Result<(), Problem> {
+        self.list.state = serde_json::from_value(state.into()).ok();
+        self.outcome = serde_json::from_value(state.into()).ok();
+        self.only_finished = state == "finished" || self.outcome.is_some();
+        if self.only_finished || self.list.state.is_some() {
+            return Ok(());
+        }
+        let detail = format!(
+            "invalid state {state:?}; expected ready, delayed, in_flight, dead, finished, done, dropped, expired, \
+             deleted or moved"
+        );
+        Err(Problem::malformed("state", detail))
+    }
+
     /// Whether messages in this state are searched.
     pub fn includes(&self, state: MessageState) -> bool {
         !self.only_finished && self.list.state.is_none_or(|wanted| wanted == state)
@@ -181,7 +207,14 @@ impl QueryParams for SearchQuery {
         let search_params = (
             ("id", self.id.map(message_id)),
             ("text", &self.text),
-            ("state", self.only_finished.then_some("finished")),
+            ("state", self.outcome),
+            (
+                "state",
+                (self.only_finished && self.outcome.is_none()).then_some("finished"),
+            ),
+            ("since", &self.since),
+            ("until", &self.until),
+            ("resent", self.only_resent.then_some(true)),
         );
         let search_params = serde_urlencoded::to_string(search_params).unwrap_or_default();
         let parts = [search_params, self.list.encode()].into_iter();
@@ -200,20 +233,19 @@ impl QueryParams for SearchQuery {
                     search.text = Some(value);
                 }
                 "state" => state = Some(value),
+                "since" => search.since = Some(value),
+                "until" => search.until = Some(value),
+                "resent" if value == "true" => search.only_resent = true,
+                "resent" => {
+                    let detail = format!("invalid resent {value:?}; expected true");
+                    return Err(Problem::malformed("resent", detail));
+                }
                 _ => list_params.push((name, value)),
             }
         }
         search.list = MessageQuery::decode(&list_params.encode())?;
-        match state.as_deref() {
-            None => {}
-            Some("finished") => search.only_finished = true,
-            Some(state) => {
-                let detail = format!(
-                    "invalid state {state:?}; expected ready, delayed, in_flight, dead or finished"
-                );
-                let parsed = serde_json::from_value(state.into());
-                search.list.state = parsed.map_err(|_| Problem::malformed("state", detail))?;
-            }
+        if let Some(state) = state {
+            search.set_state(&state)?;
         }
         Ok(search)
     }

@@ -115,15 +115,25 @@ pub(crate) struct SearchParams {
     /// Only the message with this ID.
     #[param(required = false, pattern = "^(msg_)?[0-9]{1,19}$")]
     id: String,
-    /// Only messages whose body contains this text, with the same case.
+    /// Only messages whose body contains this text, with the same case. In a JSON body, escapes such as `\u00fc`
+    /// also match the characters that they stand for.
     #[param(required = false, min_length = 1, max_length = 1_000)]
     text: String,
-    /// Only messages in this state. Default: all.
+    /// Only messages in this state, or finished ones with this outcome. Default: all.
     #[param(
         required = false,
-        pattern = "^(ready|delayed|in_flight|dead|finished)$"
+        pattern = "^(ready|delayed|in_flight|dead|finished|done|dropped|expired|deleted|moved)$"
     )]
     state: String,
+    /// Only messages that finished at or after this time. For the others, the time of sending counts.
+    #[param(required = false, format = DateTime)]
+    since: String,
+    /// As `since`, but before this time.
+    #[param(required = false, format = DateTime)]
+    until: String,
+    /// Only copies that were resent from history.
+    #[param(required = false, pattern = "^true$")]
+    resent: String,
     /// The `next` value of the previous page.
     #[param(
         required = false,

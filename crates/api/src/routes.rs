@@ -284,7 +284,8 @@ routes! {
 
     /// Send a finished message again
     ///
-    /// Sends a new message with the body, key, labels and priority recorded in the queue's history.
+    /// Sends a new message with the body, key, labels and priority recorded in the queue's history. It adds the label
+    /// `resent_from` with the original's ID, unless that would exceed the limits on labels.
     ResendMessage((TubeName, String), (), ()) -> SentMessages {
         post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner;
         resend_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey))

@@ -2,9 +2,9 @@
 
 use std::fmt::Display;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use trellis_api::{
-    Code, Params, PathParams, Problem, QueryParams as _, RawResponse, Route,
+    Code, Params, PathParams, Problem, QueryParams as _, RawRequest, RawResponse, Route,
     bulk::Progress,
     fields::parse_json,
     routes::OperationId,
@@ -15,12 +15,15 @@ use trellis_api::{
 };
 use trellis_types::TubeName;
 
-use crate::{auth::access::Caller, context::Context, routing::link::problem_of};
+use crate::{
+    auth::access::Caller, context::Context, messages::selections::Selection,
+    routing::link::problem_of,
+};
 
 /// Client-supplied text is truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 1_000;
-/// At most this many message IDs of a request are logged.
-const IDS_MAX: usize = 20;
+/// The limit for the description of a change, which fits all message IDs that a request may have.
+const CHANGE_CHARS_MAX: usize = 8_000;
 
 /// One line of the audit log. It is written when this is dropped, because a change can take effect even if its client
 /// disconnects before the response.
@@ -38,11 +41,22 @@ impl<'a> AuditEntry<'a> {
     pub fn new(caller: &'a Caller, operation: impl Display) -> Self {
         Self {
             caller,
-            operation: one_line(&operation.to_string()),
+            operation: one_line(&operation.to_string(), TEXT_CHARS_MAX),
             result: Some(Code::OutcomeUnknown.name()),
             change: None,
             messages: None,
         }
+    }
+
+    /// Adds a description of the requested change, which must not contain secrets.
+    pub fn describe(&mut self, change: &Value) {
+        self.change = Some(one_line(&change.to_string(), CHANGE_CHARS_MAX));
+    }
+
+    /// Writes the line of a request that lacks a permission. Requests without a valid token are logged elsewhere at a
+    /// limited rate, because anyone can send them.
+    pub fn refuse(mut self) {
+        self.result = self.caller.has_token().then(|| Code::NotAllowed.name());
     }
 
     /// Writes the line. The result is `ok`, `accepted` or an error code.
@@ -58,31 +72,17 @@ impl<'a> AuditEntry<'a> {
         }
     }
 
-    /// Starts an entry for an API request. Returns `None` unless the request is an administrative change.
+    /// Starts an entry for an API request that is about to be executed. See [`Self::for_head`].
     pub(crate) fn for_request(
         cx: &Context<'a>,
         id: OperationId,
         route: &Route,
         params: &Params<'_>,
     ) -> Option<Self> {
-        let is_read = match id {
-            OperationId::PreviewQueue | OperationId::SelectMessages => true,
-            OperationId::PutSchedule => {
-                DryRun::decode(cx.raw.query()).is_ok_and(|query| query.dry_run)
-            }
-            _ => route.method.is_safe(),
-        };
-        if route.access != Access::Admin || is_read {
-            return None;
+        let mut entry = Self::for_head(cx.caller, cx.raw, id, route)?;
+        if let Some(change) = describe_change(id, &cx.raw.body) {
+            entry.describe(&change);
         }
-        // A client may pass a whole token instead of its ID, so the secret part is removed from the path.
-        let path = cx.raw.path();
-        let logged_path = match id {
-            OperationId::DeleteToken => path.rsplit_once('_').map_or(path, |(public, _)| public),
-            _ => path,
-        };
-        let mut entry = Self::new(cx.caller, format_args!("{} {logged_path}", cx.raw.method));
-        entry.change = describe_change(id, &cx.raw.body).map(|text| one_line(&text));
         if id == OperationId::DeleteQueue {
             entry.messages = <TubeName as PathParams>::decode(params)
                 .ok()
@@ -91,9 +91,44 @@ impl<'a> AuditEntry<'a> {
         Some(entry)
     }
 
+    /// Starts an entry from a request's method and path. Returns `None` unless it is an administrative change.
+    pub(crate) fn for_head(
+        caller: &'a Caller,
+        raw: &RawRequest,
+        id: OperationId,
+        route: &Route,
+    ) -> Option<Self> {
+        let is_read = match id {
+            OperationId::PreviewQueue | OperationId::SelectMessages => true,
+            OperationId::PutSchedule => {
+                DryRun::decode(raw.query()).is_ok_and(|query| query.dry_run)
+            }
+            _ => route.method.is_safe(),
+        };
+        if route.access != Access::Admin || is_read {
+            return None;
+        }
+        // A client may pass a whole token instead of its ID, so the secret part is removed from the path.
+        let path = raw.path();
+        let logged_path = match id {
+            OperationId::DeleteToken => path.rsplit_once('_').map_or(path, |(public, _)| public),
+            _ => path,
+        };
+        Some(Self::new(
+            caller,
+            format_args!("{} {logged_path}", raw.method),
+        ))
+    }
+
     /// Writes the line for an API request, with the result taken from its response.
     pub(crate) fn finish_response(mut self, id: OperationId, response: &RawResponse) {
         let messages = self.messages;
+        if id == OperationId::ResendMessage
+            && let Ok(sent) = parse_json::<SentMessages>(response.body())
+            && let Some(copy) = sent.messages.first()
+        {
+            self.describe(&json!({ "copy": copy.id }));
+        }
         match problem_of(response) {
             // A request for a schedule is tried in one group after another. Groups without the schedule log nothing.
             Some(problem) if problem.code() == Code::ScheduleNotFound => self.result = None,
@@ -125,10 +160,10 @@ impl Drop for AuditEntry<'_> {
     }
 }
 
-fn one_line(text: &str) -> String {
+fn one_line(text: &str, chars_max: usize) -> String {
     text.chars()
         .filter(|character| !character.is_control())
-        .take(TEXT_CHARS_MAX)
+        .take(chars_max)
         .collect()
 }
 
@@ -136,14 +171,15 @@ fn one_line(text: &str) -> String {
 ///
 /// Only known fields are logged. Consumers and schedules also contain secrets, URLs and message bodies, and an unknown
 /// field may be a misplaced secret.
-fn describe_change(id: OperationId, body: &[u8]) -> Option<String> {
+fn describe_change(id: OperationId, body: &[u8]) -> Option<Value> {
     let fields: &[&str] = match id {
         OperationId::PutQueue | OperationId::PatchQueue => {
             parse_json::<ChangedSettings>(body).map(|_| &[]).ok()?
         }
         OperationId::PauseQueue => &["for_s"],
+        OperationId::RotateSecret => &["overlap_s"],
         OperationId::CreateToken => &["name", "rights", "kind"],
-        OperationId::ActOnMessages => &["action", "to", "ids", "all", "in_flight"],
+        OperationId::ActOnMessages => &["action", "to", "ids", "all", "in_flight", "selection"],
         OperationId::PutConsumer => &["kind", "concurrency", "outage_grace_s"],
         OperationId::PutSchedule => &["cron", "zone", "at", "queue", "paused"],
         _ => return None,
@@ -152,13 +188,13 @@ fn describe_change(id: OperationId, body: &[u8]) -> Option<String> {
     change.retain(|name, value| {
         fields.is_empty() || (fields.contains(&name.as_str()) && *value != false)
     });
-    if let Some(Value::Array(ids)) = change.get_mut("ids")
-        && ids.len() > IDS_MAX
+    if let Some(token) = change.remove("selection")
+        && let Some((state, filter)) = token.as_str().and_then(Selection::conditions)
     {
-        ids.truncate(IDS_MAX);
-        ids.push("…".into());
+        change.extend(state.map(|state| ("state".to_owned(), json!(state))));
+        change.insert("filter".to_owned(), json!(filter));
     }
-    Some(Value::Object(change).to_string())
+    Some(Value::Object(change))
 }
 
 /// Returns the number of messages that a response reports as changed or added.

@@ -34,9 +34,11 @@ impl Calendar {
         u64::try_from(i128::from(at.0) + self.offset_ms).unwrap_or_default()
     }
 
-    /// Formats a timestamp, such as `2027-01-04T10:00:00.12Z`.
+    /// Formats a timestamp, such as `2027-01-04T10:00:00.120Z`. The fixed width aligns columns and lets timestamps
+    /// sort as text.
     pub(crate) fn format(self, at: Timestamp) -> String {
-        format_nanos((i128::from(at.0) + self.offset_ms) * 1_000_000)
+        let at = jiff::Timestamp::from_nanosecond((i128::from(at.0) + self.offset_ms) * 1_000_000);
+        format!("{:.3}", at.unwrap_or_default())
     }
 }
 
@@ -71,10 +73,10 @@ mod tests {
             Calendar::from_clocks(Timestamp(1_798_797_800_000), wall + 100_007).format(sent);
         assert_eq!(
             (&*earlier, &*later),
-            ("2027-01-01T10:00:00.12Z", "2027-01-01T10:00:00.12Z")
+            ("2027-01-01T10:00:00.120Z", "2027-01-01T10:00:00.120Z")
         );
         let off = Calendar::from_clocks(Timestamp(1_798_797_700_000), wall + 3_600_007);
-        assert_eq!(off.format(sent), "2027-01-01T11:00:00.12Z");
+        assert_eq!(off.format(sent), "2027-01-01T11:00:00.120Z");
         assert_eq!(format_day(20_819), "2027-01-01");
     }
 }

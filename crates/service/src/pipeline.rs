@@ -16,6 +16,7 @@ use trellis_push::Push;
 use trellis_types::{GroupId, TubeName};
 
 use crate::{
+    audit::AuditEntry,
     auth::{
         access::Caller,
         authenticator::{Authenticator, VERIFY_INTERVAL},
@@ -68,8 +69,8 @@ impl QueueService {
     /// Checks the route's permission, so that a frontend need not read the body of a request that it must refuse.
     pub fn authorize(&self, caller: &Caller, head: &RawRequest) -> Result<(), Problem> {
         match routes::find(head) {
-            Some((_, route, params)) => {
-                authorize(caller, route, params.get("queue").ok().as_deref())
+            Some((id, route, params)) => {
+                authorize_request(caller, head, id, route, params.get("queue").ok().as_deref())
             }
             None => Ok(()),
         }
@@ -156,7 +157,7 @@ impl QueueService {
             return Problem::no_route(raw.path()).into();
         };
         let queue = params.get("queue").ok();
-        if let Err(problem) = authorize(caller, route, queue.as_deref()) {
+        if let Err(problem) = authorize_request(caller, raw, id, route, queue.as_deref()) {
             return problem.into();
         }
         let call = AuthorizedRequest {
@@ -219,6 +220,21 @@ impl QueueService {
             .run(transport)
             .await;
     }
+}
+
+/// As [`authorize`], and writes a refused administrative change to the audit log.
+fn authorize_request(
+    caller: &Caller,
+    head: &RawRequest,
+    id: OperationId,
+    route: &Route,
+    queue: Option<&str>,
+) -> Result<(), Problem> {
+    authorize(caller, route, queue).inspect_err(|_| {
+        if let Some(entry) = AuditEntry::for_head(caller, head, id, route) {
+            entry.refuse();
+        }
+    })
 }
 
 /// Checks the route's own permission. Operations check any other queues that they touch.

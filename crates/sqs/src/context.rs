@@ -62,9 +62,11 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn check(&self, access: Access, queue: &TubeName) -> Result<()> {
-        Ok(self
-            .caller
-            .check(Permission::Queue(access, queue.as_str()))?)
+        let result = self.caller.check(Permission::Queue(access, queue.as_str()));
+        if result.is_err() && access == Access::Admin {
+            AuditEntry::new(self.caller, format!("SQS {} {queue}", self.action.name())).refuse();
+        }
+        Ok(result?)
     }
 
     /// Whether the caller has any permission on the queue. That suffices to look it up, because frameworks do so before

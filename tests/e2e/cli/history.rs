@@ -402,3 +402,86 @@ fn wait_and_run_times_are_measured_per_queue_and_in_total() {
         r#"queue_run_seconds_count{queue="kept"} 3"#,
     ]);
 }
+
+#[test]
+fn dropped_messages_of_a_period_are_listed_and_resent_once() {
+    let shell = Shell::new();
+    shell.ok("queues create mail --history 1h --max-retries 0");
+    let drop_one = |body: &str| {
+        let id = shell.send(&format!("mail {body}"));
+        shell.ok(&format!("queues fail mail {}", shell.lease("mail")));
+        id
+    };
+    let early = drop_one("1");
+    let ids = [drop_one("2"), drop_one("3")];
+    shell.send("mail 4");
+    shell.ack_all("mail");
+    let since = text(&shell.timeline(&ids[0])["exits"][0]["at"]);
+    let dropped = format!("mail --state dropped --since {since}");
+    assert_eq!(shell.search_ids(&dropped), json!([ids[1], ids[0]]));
+    assert_eq!(
+        shell.search_ids(&format!("mail --until {since}")),
+        json!([early])
+    );
+
+    let resend = format!("queues resend {dropped}");
+    shell.run(&resend, "").expect_exit(1, "send 2 messages");
+    assert_eq!(
+        shell.ok(&format!("{resend} --yes --json")).json()["done"],
+        2
+    );
+    assert_eq!(
+        shell.ok(&format!("{resend} --yes --json")).json()["already_resent"],
+        2
+    );
+    let ready = shell.ok("queues messages mail --json").json();
+    assert_eq!(pluck(&ready["messages"], "/labels/resent_from"), json!(ids));
+    let copy = text(&ready["messages"][0]["id"]);
+    shell
+        .ok(&format!("queues show {}", ids[0]))
+        .expect_exit(0, &format!("resent as {copy}"));
+}
+
+#[test]
+fn a_search_without_a_queue_pages_through_all_queues() {
+    let shell = Shell::new();
+    let mut sent = Vec::new();
+    for queue in ["a", "a", "b"] {
+        shell.ok(&format!("queues set {queue} --max-retries 1"));
+        sent.push(shell.send(&format!(r#"{queue} '"M\u00fcller"'"#)));
+    }
+    let (mut found, mut cursor) = (Vec::new(), Some(":".to_owned()));
+    while let Some(position) = cursor {
+        let line = format!("queues search --text Müller --limit 1 --cursor {position} --json");
+        let page = shell.ok(&line).json();
+        found.extend(
+            page["messages"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|message| text(&message["id"])),
+        );
+        cursor = page["next"].as_str().map(str::to_owned);
+    }
+    assert_eq!(found, sent);
+    shell
+        .ok("queues search 'b*'")
+        .expect_exit(0, "not kept in b");
+    shell
+        .run("queues workers nosuch", "")
+        .expect_exit(1, "does not exist");
+}
+
+#[test]
+fn pending_retries_run_now_and_scheduled_messages_wait() {
+    let shell = Shell::new();
+    shell.ok("queues create mail --retry-delay 10m");
+    let scheduled = shell.send("mail 1 --delay 1h");
+    let failed = shell.send("mail 2");
+    shell.ok(&format!("queues fail mail {}", shell.lease("mail")));
+    shell.ok("queues retry mail --state delayed --yes");
+    assert_eq!(shell.search_ids("mail --state ready"), json!([failed]));
+    assert_eq!(shell.search_ids("mail --state delayed"), json!([scheduled]));
+    shell.ok("queues retry mail --state delayed --include-scheduled --yes");
+    assert_eq!(shell.search_ids("mail --state delayed"), json!([]));
+}

@@ -452,6 +452,7 @@ fn administrative_changes_are_logged_once_without_secrets() {
         "queues send q 1",
         "queues send q 2",
         "queues send q 3",
+        "queues send q 0 --key ann",
         "queues purge q --dry-run",
         "queues set q --retention 1d --dry-run",
         "queues pause q --for 1h",
@@ -459,12 +460,24 @@ fn administrative_changes_are_logged_once_without_secrets() {
         "schedules create s --cron @yearly --queue q --body '\"private\"' --dry-run",
         "schedules create s --cron @yearly --queue q --body '\"private\"'",
         "schedules remove s",
+        "queues purge q --key ann --yes",
         "queues purge q --yes",
         "queues send q 4",
         "queues delete q --yes",
     ] {
         shell.ok(line);
     }
+    shell
+        .run("member remove nosuch", "")
+        .expect_exit(1, "nosuch");
+    let reader = json!({"name": "reader", "rights": ["read:*"]});
+    let reader = shell.api().expect_ok("POST", "/tokens", reader);
+    let reader = format!("Bearer {}", text(&reader["token"]));
+    let headers = [("authorization", reader.as_str()), ("via", "proxy")];
+    let refused = shell
+        .api()
+        .request_with_headers("DELETE", "/queues/q", &headers, &Value::Null);
+    assert_eq!(refused.0, 403);
     let misplaced = format!("/tokens/{}", text(&token["token"]));
     assert_eq!(
         shell.api().request("DELETE", &misplaced, &Value::Null).0,
@@ -481,8 +494,8 @@ fn administrative_changes_are_logged_once_without_secrets() {
         404
     );
 
-    let expected: [&[&str]; 11] = [
-        &["POST /v1/routing ", "result=accepted"],
+    let expected: [&[&str]; 15] = [
+        &["POST /v1/routing ", "result=ok", r#""pattern":"*""#],
         &[
             "POST /v1/tokens ",
             r#"change={"name":"ops","rights":["admin:*"]}"#,
@@ -494,10 +507,22 @@ fn administrative_changes_are_logged_once_without_secrets() {
         &["DELETE /v1/schedules/s "],
         &[
             "POST /v1/queues/q/actions ",
+            r#""filter":{"key":"ann"}"#,
+            "messages=1",
+        ],
+        &[
+            "POST /v1/queues/q/actions ",
             "\"action\":\"delete\"",
             "messages=3",
         ],
         &["DELETE /v1/queues/q ", "messages=1"],
+        &["DELETE /v1/members/nosuch ", "result=refused"],
+        &["POST /v1/tokens ", "reader"],
+        &[
+            "DELETE /v1/queues/q ",
+            "by=\"reader\"",
+            "result=not_allowed",
+        ],
         &["DELETE /v1/tokens/trl_", "result=token_not_found"],
         &[
             "POST /v1/queues/q/resume ",

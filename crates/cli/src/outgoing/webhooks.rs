@@ -80,7 +80,7 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
             let request =
                 RotateSecret::request(queue_name(&queue)?, Rotation { overlap_s: overlap });
             common.print(&common.connect()?.call(&request)?, |consumer| {
-                format_secret(consumer.secret.as_deref(), &queue)
+                format_secret(consumer.secret.as_deref(), &queue) + &format_overlap(overlap, &queue)
             })
         }
     }
@@ -159,6 +159,19 @@ pub(super) fn format_secret(secret: Option<&str>, queue: &str) -> String {
              {queue}`\n"
         ),
     }
+}
+
+/// Says how long the old secret keeps signing, which matters after a leak.
+fn format_overlap(overlap: Option<u32>, queue: &str) -> String {
+    let time = match overlap {
+        Some(0) => return "the old secret no longer signs webhooks\n".to_owned(),
+        Some(seconds) => format_duration(seconds.into()),
+        None => "one day".to_owned(),
+    };
+    format!(
+        "the old secret also signs webhooks of {queue} for {time}; if it has leaked, remove it from the receiver now, or \
+         rotate again with --overlap 0\n"
+    )
 }
 
 #[cfg(test)]

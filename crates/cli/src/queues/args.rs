@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
-use trellis_api::{causes::cause_of, messages::MessageState, search::Filter, stats::Range};
+use jiff::{SignedDuration, Timestamp};
+use trellis_api::{
+    causes::cause_of, history::SearchQuery, messages::MessageState, search::Filter, stats::Range,
+};
 
 use super::settings::SettingsArgs;
 use crate::{
     args::{ApiArgs, CommonArgs},
+    client::ClientError,
     confirm::ConfirmArgs,
     exit::{Exit, Failure},
     units::{seconds, seconds_within},
@@ -89,20 +93,11 @@ pub enum QueuesCommand {
     },
     /// Find messages in all states, including finished ones if the queue keeps history.
     Search(SearchArgs),
-    /// Send a finished message again, as a new message.
+    /// Send finished messages again, as new messages.
     ///
-    /// The queue must keep history. The copy has the same body, key, labels and priority.
-    Resend {
-        /// Queue whose history contains the message.
-        queue: String,
-        /// Message ID.
-        id: String,
-        /// Key that identifies this request, so that a retry sends no second copy.
-        #[arg(long, value_name = "KEY")]
-        idempotency_key: Option<String>,
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    /// The queue must keep history. A copy has the same body, key, labels and priority, and the label `resent_from`. With
+    /// --state, the matching messages are sent oldest first, except those that were already resent.
+    Resend(ResendArgs),
     /// List the workers of queues and plain tubes, and the messages that they hold.
     Workers {
         /// Queue or tube. Default: all.
@@ -211,7 +206,7 @@ pub enum QueuesCommand {
     },
     /// Count the dead letters of a queue by cause.
     ///
-    /// A cause is an error text with each number and ID replaced by `#`. Pass it to --cause of `retry`, `move` or `purge`.
+    /// A cause is an error text with each number and ID, except status codes, replaced by `#`. Pass it to --cause of `retry`, `move` or `purge`.
     Causes {
         /// Queue in which the messages failed.
         queue: String,
@@ -232,12 +227,19 @@ pub enum QueuesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Retry the dead letters of a queue.
+    /// Retry the dead letters of a queue, or run its pending retries now.
     ///
-    /// Includes its buried messages and its messages in the dead-letter queue.
+    /// Dead letters include its buried messages and its messages in the dead-letter queue. The failure count of each
+    /// message is reset.
     Retry {
         /// Queue in which the messages failed.
         queue: String,
+        /// Retry the messages in this state.
+        #[arg(long, value_enum, default_value_t = RetryState::Dead, conflicts_with = "ids")]
+        state: RetryState,
+        /// With --state delayed, also deliver messages now that were sent with a delay and have had no attempt yet.
+        #[arg(long, requires = "state", conflicts_with = "ids")]
+        include_scheduled: bool,
         #[command(flatten)]
         subset: SubsetArgs,
         #[command(flatten)]
@@ -303,6 +305,19 @@ fn cause(text: &str) -> Result<String, String> {
     }
 }
 
+/// Parses a time, or a duration that counts back from now.
+fn time(text: &str) -> Result<Timestamp, String> {
+    let ago = |seconds: u32| {
+        Timestamp::now()
+            .checked_sub(SignedDuration::from_secs(seconds.into()))
+            .ok()
+    };
+    let time = text.parse().ok().or_else(|| ago(seconds(text).ok()?));
+    time.ok_or_else(|| {
+        "expected a time with a zone, such as 2027-01-04T10:00:00Z, or a duration such as 5m, 2h, 7d".to_owned()
+    })
+}
+
 fn range(text: &str) -> Result<Range, String> {
     match seconds(text) {
         Ok(3_600) => Ok(Range::Hour),
@@ -356,6 +371,16 @@ pub enum State {
     Dead,
 }
 
+/// Values of `--state` of `trellis queues retry`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum RetryState {
+    /// Out of retries, or buried by a worker.
+    #[value(alias = "buried")]
+    Dead,
+    /// Waiting for a retry.
+    Delayed,
+}
+
 /// Pagination flags.
 #[derive(Debug, Args)]
 pub struct PageArgs {
@@ -368,30 +393,69 @@ pub struct PageArgs {
     pub cursor: Option<String>,
 }
 
+/// Flags that filter the messages of a search.
+#[derive(Debug, Args)]
+pub(super) struct MatchArgs {
+    /// Match only messages whose body contains this text. Escapes in a JSON body are decoded.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    text: Option<String>,
+    /// Match only messages with this key.
+    #[arg(long)]
+    key: Option<String>,
+    /// Match only messages with this label. Can be repeated.
+    #[arg(long = "label", value_name = "NAME=VALUE")]
+    labels: Vec<String>,
+    #[command(flatten)]
+    errors: ErrorArgs,
+    /// Match only messages that finished since this time: 2027-01-04T10:00:00Z, or 2h for two hours ago. For unfinished
+    /// messages, the time of sending counts.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    since: Option<Timestamp>,
+    /// As --since, but before this time.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    until: Option<Timestamp>,
+}
+
 /// Arguments of `trellis queues search`.
 #[derive(Debug, Args)]
 pub struct SearchArgs {
-    /// Queue or tube.
-    pub(super) queue: String,
-    /// Match only messages whose body contains this text.
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    pub(super) text: Option<String>,
+    /// Queue or tube, or a pattern such as 'mail.*'. Default: all.
+    pub(super) queue: Option<String>,
     /// Match only the message with this ID.
     #[arg(long)]
     pub(super) id: Option<String>,
-    /// Match only messages with this key.
-    #[arg(long)]
-    pub(super) key: Option<String>,
-    /// Match only messages with this label. Can be repeated.
-    #[arg(long = "label", value_name = "NAME=VALUE")]
-    pub(super) labels: Vec<String>,
     #[command(flatten)]
-    pub(super) errors: ErrorArgs,
-    /// Match only this state. Default: all.
-    #[arg(long, value_parser = ["ready", "delayed", "in-flight", "dead", "finished"])]
+    pub(super) conditions: MatchArgs,
+    /// Match only this state, or finished messages with this outcome. Default: all.
+    #[arg(long, value_parser = [
+        "ready", "delayed", "in-flight", "dead", "finished", "done", "dropped", "expired", "deleted", "moved",
+    ])]
     pub(super) state: Option<String>,
     #[command(flatten)]
     pub(super) page: PageArgs,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments of `trellis queues resend`.
+#[derive(Debug, Args)]
+pub struct ResendArgs {
+    /// Queue whose history contains the messages.
+    pub(super) queue: String,
+    /// Send only this message, without asking for confirmation.
+    #[arg(required_unless_present = "state",
+          conflicts_with_all = ["state", "text", "key", "labels", "error", "cause", "since", "until"])]
+    pub(super) id: Option<String>,
+    /// Send all matching messages that finished with this outcome.
+    #[arg(long, value_parser = ["dropped", "expired", "deleted", "done"])]
+    pub(super) state: Option<String>,
+    #[command(flatten)]
+    pub(super) conditions: MatchArgs,
+    /// Key that identifies this request, so that a retry sends no second copy.
+    #[arg(long, value_name = "KEY", conflicts_with = "state")]
+    pub(super) idempotency_key: Option<String>,
+    #[command(flatten)]
+    pub(super) confirm: ConfirmArgs,
     #[command(flatten)]
     pub(super) common: CommonArgs,
 }
@@ -450,6 +514,28 @@ impl ErrorArgs {
             cause: self.cause.clone(),
             ..Filter::default()
         }
+    }
+}
+
+impl MatchArgs {
+    pub(super) fn query(&self, state: Option<&str>) -> Result<SearchQuery, Failure> {
+        let mut query = SearchQuery {
+            text: self.text.clone(),
+            since: self.since.map(|time| time.to_string()),
+            until: self.until.map(|time| time.to_string()),
+            ..SearchQuery::default()
+        };
+        query.list.filter = Filter {
+            key: self.key.clone(),
+            labels: parse_labels(&self.labels)?,
+            ..self.errors.conditions()
+        };
+        if let Some(state) = state {
+            query
+                .set_state(&state.replace('-', "_"))
+                .map_err(ClientError::from)?;
+        }
+        Ok(query)
     }
 }
 

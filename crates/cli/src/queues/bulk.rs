@@ -1,7 +1,10 @@
 //! `trellis queues retry`, `redrive`, `move` and `purge`, and `trellis tubes clear`. Messages are selected first, so
 //! later arrivals are never affected.
 
-use std::io::{self, IsTerminal as _};
+use std::{
+    collections::HashSet,
+    io::{self, IsTerminal as _},
+};
 
 use jiff::Timestamp;
 use serde_json::json;
@@ -24,7 +27,7 @@ use crate::{
     client::{Client, ClientError, queue_name},
     confirm::{ConfirmArgs, confirmed},
     exit::{Exit, Failure},
-    output::{message_count, print},
+    output::{message_count, notice, print},
 };
 
 /// An action and its wording in the output.
@@ -107,6 +110,54 @@ pub(super) fn move_to(
     action.apply(queue, ids, selection_for(filter)?, confirm, common)
 }
 
+/// Runs `trellis queues retry --state delayed`. A selection cannot tell a pending retry from a message that was sent
+/// with a delay, so the messages are listed and then named by ID.
+pub(super) fn retry_delayed(
+    queue: &str,
+    include_scheduled: bool,
+    subset: &SubsetArgs,
+    confirm: &ConfirmArgs,
+    common: &CommonArgs,
+) -> Result<(), Failure> {
+    let (client, name) = (common.connect()?, queue_name(queue)?);
+    let limit = subset.limit.map_or(usize::MAX, |limit| limit as usize);
+    let mut query = MessageQuery {
+        state: Some(MessageState::Delayed),
+        filter: subset.errors.conditions(),
+        ..MessageQuery::default()
+    };
+    let (mut ids, mut scheduled) = (Vec::new(), 0);
+    loop {
+        let request = ListMessages::request(name.clone(), ()).with_query(query.clone());
+        let page = client.call(&request)?.parse()?;
+        for message in page.messages {
+            match include_scheduled || message.attempt > 0 {
+                true => ids.push(message.id),
+                false => scheduled += 1,
+            }
+        }
+        query.cursor = page.next;
+        if query.cursor.is_none() || ids.len() >= limit {
+            break;
+        }
+    }
+    // A message that fails again during the listing appears twice.
+    let mut seen = HashSet::new();
+    ids.retain(|id| seen.insert(id.clone()));
+    ids.truncate(limit);
+    if scheduled > 0 {
+        notice(&format!(
+            "left delayed: {} without any attempt yet; --include-scheduled delivers those now too",
+            message_count(scheduled)
+        ));
+    }
+    if !(ids.is_empty() || confirm.dry_run || subset.limit.is_some()) {
+        let count = message_count(ids.len() as u64);
+        confirmed(&format!("retry {count} of {queue} now"), confirm)?;
+    }
+    RETRY.apply_in_batches(&client, &name, &ids, confirm, common)
+}
+
 fn selection_for(filter: &FilterArgs) -> Result<NewSelection, Failure> {
     let (state, filter) = (filter.state(), filter.conditions()?);
     Ok(NewSelection {
@@ -117,7 +168,7 @@ fn selection_for(filter: &FilterArgs) -> Result<NewSelection, Failure> {
 }
 
 /// Adds the progress so far to the error of an action that takes several requests.
-fn partial_failure(error: ClientError, done: u64, total: u64) -> Failure {
+pub(super) fn partial_failure(error: ClientError, done: u64, total: u64) -> Failure {
     match done > 0 || error.is_uncertain() {
         true => error.failure.context(format!(
             "stopped after at least {done} of {}",
@@ -155,12 +206,24 @@ impl BulkAction<'_> {
         };
         let (client, name) = (common.connect()?, queue_name(queue)?);
         let ids = self.first_dead_letters(&client, &name, &filter, limit as usize)?;
+        self.apply_in_batches(&client, &name, &ids, confirm, common)
+    }
+
+    /// Applies the action to any number of IDs, without asking for confirmation.
+    fn apply_in_batches(
+        self,
+        client: &Client,
+        name: &TubeName,
+        ids: &[String],
+        confirm: &ConfirmArgs,
+        common: &CommonArgs,
+    ) -> Result<(), Failure> {
         let total = ids.len() as u64;
         if confirm.dry_run {
             print(&match common.json {
                 true => format!("{}\n", json!({ "count": total })),
                 false => format!(
-                    "would {} {} of {queue}{}\n",
+                    "would {} {} of {name}{}\n",
                     self.prefix,
                     message_count(total),
                     self.suffix

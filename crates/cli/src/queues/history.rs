@@ -1,36 +1,27 @@
-//! `trellis queues show`, `search` and `resend`.
+//! `trellis queues show`.
 
-use std::{
-    iter::once,
-    time::{Duration, Instant},
-};
+use std::iter::once;
 
 use serde_json::json;
 use trellis_api::{
     Code, Operation as _,
     exit::Exit,
     fields::parse_id,
-    history::{Attempt, SearchQuery, SearchResults, Timeline},
-    routes::{ResendMessage, SearchMessages, ShowTimeline},
-    search::{Filter, MessageQuery},
+    history::{Attempt, RESENT_FROM, SearchQuery, Timeline},
+    messages::Message,
+    routes::{SearchMessages, ShowTimeline},
 };
 
 use super::{
-    args::{SearchArgs, parse_labels},
-    messages::{body_line, format_exit, message_table},
+    messages::{body_line, format_exit},
     workers::describe_worker,
 };
 use crate::{
     args::CommonArgs,
-    client::{ClientError, queue_name},
+    client::{Client, queue_name},
     exit::Failure,
-    output::{
-        format_milliseconds, message_count, one_line, print, table::align_columns, value_text,
-    },
+    output::{format_milliseconds, one_line, table::align_columns, value_text},
 };
-
-/// After this time, a search prints the results so far and a cursor.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether the argument of `queues show` is a message ID. The name of an existing queue takes precedence.
 pub(super) fn is_message(name: &str, common: &CommonArgs) -> Result<bool, Failure> {
@@ -46,10 +37,30 @@ pub(super) fn is_message(name: &str, common: &CommonArgs) -> Result<bool, Failur
 /// Runs `trellis queues show ID`.
 pub(super) fn show(id: &str, common: &CommonArgs) -> Result<(), Failure> {
     let request = ShowTimeline::request(id.to_owned(), ());
-    common.print(&common.connect()?.call(&request)?, format_timeline)
+    let client = common.connect()?;
+    common.print(&client.call(&request)?, |timeline| {
+        // The timeline is useful without the copies, so a failed search is ignored.
+        let copies = find_copies(&client, &timeline).unwrap_or_default();
+        format_timeline(&timeline, &copies)
+    })
 }
 
-fn format_timeline(timeline: Timeline) -> String {
+/// Finds the copies that `queues resend` has made of a finished message, with one bounded request.
+fn find_copies(client: &Client, timeline: &Timeline) -> Option<Vec<Message>> {
+    let exit = timeline.message.as_ref()?.finished.as_ref()?;
+    let mut query = SearchQuery::default();
+    query
+        .list
+        .filter
+        .labels
+        .insert(RESENT_FROM.to_owned(), timeline.id.clone());
+    let request = SearchMessages::request(queue_name(&exit.queue).ok()?, ()).with_query(query);
+    let mut copies = client.call(&request).ok()?.parse().ok()?.messages;
+    copies.sort_by_key(|copy| parse_id("id", &copy.id).ok());
+    Some(copies)
+}
+
+fn format_timeline(timeline: &Timeline, copies: &[Message]) -> String {
     let mut text = format!("{}\n", timeline.summary);
     let mut rows = Vec::new();
     let event = |at: &str, description: String, queue: &str| {
@@ -89,6 +100,8 @@ fn format_timeline(timeline: Timeline) -> String {
         rows.push(attempt_row(attempt));
     }
     rows.extend(exits.map(exit_row));
+    let copy_row = |copy: &Message| event(&copy.sent_at, format!("resent as {}", copy.id), "");
+    rows.extend(copies.iter().map(copy_row));
     if let Some(message) = &timeline.message
         && let Some(since) = &message.held_since
     {
@@ -134,87 +147,4 @@ fn attempt_row(attempt: &Attempt) -> [String; 6] {
             .unwrap_or_default(),
         result,
     ]
-}
-
-/// Runs `trellis queues search`, which follows the server's pages until it has `--limit` messages or the time is up.
-pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
-    let (client, queue) = (args.common.connect()?, queue_name(&args.queue)?);
-    let id = args.id.as_deref().map(|id| parse_id("id", id)).transpose();
-    let state = args.state.as_deref();
-    let mut query = SearchQuery {
-        id: id.map_err(ClientError::from)?,
-        text: args.text.clone(),
-        only_finished: state == Some("finished"),
-        list: MessageQuery {
-            state: state
-                .and_then(|name| serde_json::from_value(name.replace('-', "_").into()).ok()),
-            filter: Filter {
-                key: args.key.clone(),
-                labels: parse_labels(&args.labels)?,
-                ..args.errors.conditions()
-            },
-            cursor: args.page.cursor.clone(),
-            ..MessageQuery::default()
-        },
-    };
-    let (limit, deadline) = (args.page.limit as usize, Instant::now() + SEARCH_TIMEOUT);
-    let (mut messages, mut examined, mut without_body) = (Vec::new(), 0, 0);
-    let results = loop {
-        query.list.limit = Some(limit - messages.len());
-        let request = SearchMessages::request(queue.clone(), ()).with_query(query.clone());
-        let mut page = client.call(&request)?.parse()?;
-        messages.append(&mut page.messages);
-        examined += page.examined;
-        without_body += page.without_body;
-        if page.next.is_none() || messages.len() >= limit || Instant::now() >= deadline {
-            break SearchResults {
-                messages,
-                examined,
-                without_body,
-                ..page
-            };
-        }
-        query.list.cursor = page.next;
-    };
-    if args.common.json {
-        // The results are serialized directly, because a `Value` would round long numbers in a body.
-        print(&(serde_json::to_string(&results).unwrap_or_default() + "\n"));
-        return Ok(());
-    }
-    let mut text = match (&results.messages[..], &results.next) {
-        ([], None) => "no matching messages\n".to_owned(),
-        ([], Some(_)) => format!("no matching messages among the first {examined}\n"),
-        (messages, _) => message_table(messages),
-    };
-    if without_body > 0 {
-        let count = message_count(without_body as u64);
-        text += &format!("{count} could not be searched, because the body was not kept\n");
-    }
-    text += &format!("{}\n", results.history.summary);
-    text.extend(
-        results
-            .next
-            .map(|next| format!("next page: --cursor {next}\n")),
-    );
-    print(&text);
-    Ok(())
-}
-
-/// Runs `trellis queues resend`.
-pub(super) fn resend(
-    queue: &str,
-    id: &str,
-    key: Option<String>,
-    common: &CommonArgs,
-) -> Result<(), Failure> {
-    // With an idempotency key, the client can fail over without sending two copies.
-    let key = key.unwrap_or_else(|| format!("resend-{:032x}", rand::random::<u128>()));
-    let request = ResendMessage::request((queue_name(queue)?, id.to_owned()), ());
-    let response = common.connect()?.call_with_key(&request, Some(&key))?;
-    common.print(&response, |sent| {
-        let copies = sent.messages.into_iter().filter_map(|message| message.id);
-        copies
-            .map(|copy| format!("{id} was sent again as {copy}\n"))
-            .collect()
-    })
 }

@@ -10,6 +10,8 @@ mod history;
 mod input;
 mod messages;
 mod overview;
+mod resend;
+mod search;
 mod send;
 mod series;
 mod settings;
@@ -23,7 +25,7 @@ pub use messages::list as messages;
 pub(crate) use overview::all_queues;
 pub use overview::backlog;
 
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 
 /// Runs a subcommand of `trellis queues`.
 pub fn run(command: QueuesCommand) -> Result<(), Failure> {
@@ -51,13 +53,8 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             range: None,
             common,
         } if history::is_message(&id, &common)? => history::show(&id, &common),
-        QueuesCommand::Search(args) => history::search(&args),
-        QueuesCommand::Resend {
-            queue,
-            id,
-            idempotency_key,
-            common,
-        } => history::resend(&queue, &id, idempotency_key, &common),
+        QueuesCommand::Search(args) => search::search(&args),
+        QueuesCommand::Resend(args) => resend::resend(&args),
         QueuesCommand::Workers {
             queue,
             limit,
@@ -131,9 +128,25 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
         } => bulk::REDRIVE.apply_to_dead(&queue, &subset, &confirm, &common),
         QueuesCommand::Retry {
             queue,
+            state: args::RetryState::Delayed,
+            include_scheduled,
             subset,
             confirm,
             common,
+        } => bulk::retry_delayed(&queue, include_scheduled, &subset, &confirm, &common),
+        QueuesCommand::Retry {
+            include_scheduled: true,
+            ..
+        } => Err(Failure::new(
+            Exit::Usage,
+            "--include-scheduled requires --state delayed",
+        )),
+        QueuesCommand::Retry {
+            queue,
+            subset,
+            confirm,
+            common,
+            ..
         } => bulk::RETRY.apply_to_dead(&queue, &subset, &confirm, &common),
         QueuesCommand::Move {
             queue,

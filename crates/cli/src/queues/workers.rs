@@ -4,13 +4,14 @@ use std::iter::once;
 
 use serde_json::json;
 use trellis_api::{
-    Operation as _,
+    Operation as _, Problem,
     routes::ListWorkers,
     workers::{ActiveWorker, Protocol, Worker, WorkerQuery, Workers},
 };
 
 use crate::{
     args::CommonArgs,
+    client::ClientError,
     exit::Failure,
     output::{format_milliseconds, one_line, table::align_columns, value_text},
 };
@@ -20,8 +21,14 @@ const MESSAGES_SHOWN: usize = 3;
 
 pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Result<(), Failure> {
     let limit = Some(limit as usize);
+    let client = common.connect()?;
+    if let Some(name) = &queue
+        && client.queue(name)?.is_none()
+    {
+        return Err(ClientError::from(Problem::no_queue(name)).into());
+    }
     let request = ListWorkers::request((), ()).with_query(WorkerQuery { queue, limit });
-    common.print(&common.connect()?.call(&request)?, |found: Workers| {
+    common.print(&client.call(&request)?, |found: Workers| {
         if found.workers.is_empty() {
             return "no worker holds or awaits a message\n".to_owned();
         }

@@ -4,11 +4,13 @@
 use std::net::SocketAddr;
 
 use axum::{
-    extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    body::Bytes,
+    extract::{ConnectInfo, FromRequest as _, Query, Request, State},
+    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
     middleware::Next,
     response::Response,
 };
+use serde_json::{Map, Value};
 use trellis_api::Problem;
 use trellis_service::{AccessControl, AuditEntry, Permission, PermissionError};
 
@@ -52,13 +54,50 @@ pub(crate) async fn require_admin(
     next: Next,
 ) -> Response {
     let caller = control.caller(connection.address, request.headers());
+    let operation = format!("{} {}", request.method(), request.uri().path());
+    let mut entry = AuditEntry::new(&caller, &operation);
     if let Err(error) = caller.check(Permission::Cluster) {
+        entry.refuse();
         return deny(error);
     }
-    // The entry is written before the request runs, because some of these requests stop the process.
-    let operation = format!("{} {}", request.method(), request.uri().path());
-    AuditEntry::new(&caller, operation).finish("accepted", None);
-    next.run(request).await
+    let (head, body) = request.into_parts();
+    let body = match Bytes::from_request(Request::from_parts(head.clone(), body), &()).await {
+        Ok(body) => body,
+        Err(rejection) => {
+            entry.finish("refused", None);
+            return error_response(rejection.status(), &rejection.body_text(), false);
+        }
+    };
+    if let Some(change) = describe_change(&head.uri, &body) {
+        entry.describe(&change);
+    }
+    // A rebuild may stop the process before it has a result.
+    if head.uri.path() == "/v1/rebuild" {
+        AuditEntry::new(&caller, operation).finish("accepted", None);
+    }
+    let response = next.run(Request::from_parts(head, body.into())).await;
+    let result = match response.status() {
+        status if status.is_success() => "ok",
+        status if status.is_client_error() => "refused",
+        StatusCode::GATEWAY_TIMEOUT => "accepted",
+        // A change that reports a temporary failure may have been committed.
+        _ => "outcome_unknown",
+    };
+    entry.finish(result, None);
+    response
+}
+
+/// Returns the known fields of a request's body and query. An unknown field may be a misplaced secret.
+fn describe_change(uri: &Uri, body: &[u8]) -> Option<Value> {
+    const FIELDS: [&str; 7] = [
+        "address", "empty", "pattern", "groups", "to", "force", "wait",
+    ];
+    let mut change: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
+    if let Ok(Query(query)) = Query::<Map<String, Value>>::try_from_uri(uri) {
+        change.extend(query);
+    }
+    change.retain(|name, _| FIELDS.contains(&name.as_str()));
+    (!change.is_empty()).then_some(Value::Object(change))
 }
 
 /// Middleware that requires the backup permission.

@@ -3,4 +3,5 @@
 mod render;
 pub(crate) mod resend;
 pub(crate) mod search;
+mod text;
 pub(crate) mod timeline;

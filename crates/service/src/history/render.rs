@@ -86,19 +86,26 @@ pub(super) fn message(
     Some(message)
 }
 
+pub(super) fn outcome(reason: &ExitReason) -> ExitOutcome {
+    match reason {
+        ExitReason::Done => ExitOutcome::Done,
+        ExitReason::Dropped => ExitOutcome::Dropped,
+        ExitReason::Expired => ExitOutcome::Expired,
+        ExitReason::Deleted => ExitOutcome::Deleted,
+        ExitReason::Moved(_) => ExitOutcome::Moved,
+    }
+}
+
 pub(super) fn exit(queue: &TubeName, record: &HistoryRecord, now: Timestamp) -> Option<exit::Exit> {
     let exit = record.exit.as_ref()?;
-    let (outcome, moved_to) = match &exit.reason {
-        ExitReason::Done => (ExitOutcome::Done, None),
-        ExitReason::Dropped => (ExitOutcome::Dropped, None),
-        ExitReason::Expired => (ExitOutcome::Expired, None),
-        ExitReason::Deleted => (ExitOutcome::Deleted, None),
-        ExitReason::Moved(target) => (ExitOutcome::Moved, Some(target.to_string())),
+    let moved_to = match &exit.reason {
+        ExitReason::Moved(target) => Some(target.to_string()),
+        _ => None,
     };
     Some(exit::Exit {
         queue: queue.to_string(),
         at: Calendar::at(now).format(record.at),
-        outcome,
+        outcome: outcome(&exit.reason),
         attempts: exit.attempts,
         moved_to,
         has_body: exit.keeps_body,

@@ -1,10 +1,11 @@
 //! Sending a finished message again.
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use trellis_api::{
     Code, Problem, Request,
     fields::{message_id, parse_id},
+    history::RESENT_FROM,
     routes,
     send::SentMessages,
 };
@@ -16,7 +17,12 @@ use super::{
     render::coverage,
     timeline::{never_assigned, was_assigned},
 };
-use crate::{context::Context, idempotency::request_id, local::StateView, messages::send::respond};
+use crate::{
+    context::Context,
+    idempotency::request_id,
+    local::StateView,
+    messages::send::{check_labels, respond},
+};
 
 pub(crate) async fn resend(
     cx: &Context<'_>,
@@ -60,13 +66,15 @@ pub(crate) async fn resend(
         );
         return Err(Problem::new(Code::NotKept, detail));
     }
+    let mut labels: BTreeMap<_, _> = exit.labels.iter().cloned().collect();
+    labels.insert(RESENT_FROM.to_owned(), id);
     let message = Message {
         body: body.into(),
         priority: exit.priority,
         delay_ms: 0,
         position: QueuePosition::Default,
         key: exit.key,
-        labels: exit.labels,
+        labels: check_labels(labels).unwrap_or(exit.labels),
         dedup: None,
         imported: None,
         trailer_bytes: exit.trailer_bytes,

@@ -3,12 +3,11 @@
 //! The work of one request is bounded, so a page may be short or empty and still have a cursor from which the client
 //! continues.
 
-use std::{fmt, io, str::FromStr, sync::Arc};
+use std::{fmt, io, ops::Range, str::FromStr, sync::Arc};
 
-use memchr::memmem;
 use trellis_api::{
     Problem, Request,
-    history::{SearchQuery, SearchResults},
+    history::{RESENT_FROM, SearchQuery, SearchResults},
     messages::{Message, MessageState},
     routes,
     search::PAGE_SIZE_MAX,
@@ -17,8 +16,9 @@ use trellis_node::{IndexTerm, MessageHistory, PinnedBody, RecordId, StoredRecord
 use trellis_queue::managed::{HistorySegment, MessageView};
 use trellis_types::{JobId, Timestamp, TubeName};
 
-use super::{render, resend::last_exit};
+use super::{render, resend::last_exit, text};
 use crate::{
+    calendar::Calendar,
     context::Context,
     local::{LocalQueues, StateView},
     messages::{
@@ -62,6 +62,9 @@ struct Search {
     query: SearchQuery,
     /// The cluster time at which the request caught up with the leader.
     started: Timestamp,
+    /// The query's period, in milliseconds since 1970.
+    period: Range<u64>,
+    calendar: Calendar,
 }
 
 /// The results and the cost of a request so far.
@@ -113,8 +116,12 @@ pub(crate) async fn search(
         next: cursor.or(Some(SearchCursor::Live(0, SearchPosition::default()))),
     };
     let local = cx.local.clone();
+    let period = parse_period(&query)?;
+    let started = local.catch_up().await?;
     let search = Arc::new(Search {
-        started: local.catch_up().await?,
+        started,
+        period,
+        calendar: Calendar::at(started),
         local,
         queue,
         query,
@@ -159,10 +166,46 @@ pub(crate) async fn search(
     })
 }
 
+fn parse_period(query: &SearchQuery) -> Result<Range<u64>, Problem> {
+    let parse = |field: &str, text: &str| match text.parse::<jiff::Timestamp>() {
+        Ok(time) => Ok(u64::try_from(time.as_millisecond()).unwrap_or_default()),
+        Err(_) => {
+            let detail =
+                format!("invalid {field} {text:?}; expected a time such as 2027-01-04T10:00:00Z");
+            Err(Problem::malformed(field, detail))
+        }
+    };
+    let since = query
+        .since
+        .as_deref()
+        .map_or(Ok(0), |text| parse("since", text))?;
+    let until = query
+        .until
+        .as_deref()
+        .map_or(Ok(u64::MAX), |text| parse("until", text))?;
+    match since <= until {
+        true => Ok(since..until),
+        false => Err(Problem::contradiction("until", "until is before since")),
+    }
+}
+
 impl Search {
     fn matches_body(&self, body: &[u8]) -> bool {
-        let text = self.query.text.as_ref();
-        text.is_none_or(|text| memmem::find(body, text.as_bytes()).is_some())
+        let wanted = self.query.text.as_ref();
+        wanted.is_none_or(|wanted| text::contains(body, wanted))
+    }
+
+    /// Checks the conditions that need no body. `at` is when the message finished or, if it is live, was sent.
+    fn matches(&self, view: &MessageView, at: Timestamp, now: Timestamp) -> bool {
+        let is_resent = || view.labels.iter().any(|(name, _)| name == RESENT_FROM);
+        self.period.contains(&self.calendar.unix_ms(at))
+            && (!self.query.only_resent || is_resent())
+            && self.query.list.filter.matches(view, now)
+    }
+
+    fn overlaps(&self, segment: &HistorySegment) -> bool {
+        self.calendar.unix_ms(segment.last_at) >= self.period.start
+            && self.calendar.unix_ms(segment.first_at) < self.period.end
     }
 
     async fn add_live(
@@ -209,7 +252,7 @@ impl Search {
         let max_retries = machine
             .settings(queue)
             .and_then(|(config, _)| config.policy.max_retries);
-        let matches = |view: &MessageView| self.query.list.filter.matches(view, now);
+        let matches = |view: &MessageView| self.matches(view, view.created, now);
         let state_of = |view: &MessageView| match view.queue == *queue {
             true => view.phase.into(),
             false => MessageState::Dead,
@@ -271,7 +314,7 @@ impl Search {
         for &(number, _) in segments
             .iter()
             .rev()
-            .filter(|(number, _)| *number <= start.0)
+            .filter(|(number, segment)| *number <= start.0 && self.overlaps(segment))
         {
             let from = if number == start.0 {
                 start.1
@@ -313,10 +356,16 @@ impl Search {
             return Ok(());
         };
         let is_body_missing = !exit.keeps_body && self.query.text.is_some();
-        if !(is_body_missing || self.matches_body(&stored.body))
-            || !list
-                .filter
-                .matches(&render::message_view(&self.queue, record, exit), now)
+        if self
+            .query
+            .outcome
+            .is_some_and(|wanted| wanted != render::outcome(&exit.reason))
+            || !(is_body_missing || self.matches_body(&stored.body))
+            || !self.matches(
+                &render::message_view(&self.queue, record, exit),
+                record.at,
+                now,
+            )
         {
             return Ok(());
         }

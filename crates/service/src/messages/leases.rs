@@ -6,7 +6,7 @@ use trellis_push::{Annotations, DeliveryKind};
 use trellis_queue::managed::{
     Disposition, QueuePosition, SettleCommand, SettleOutcome, Settlement,
 };
-use trellis_types::{TubeName, limits};
+use trellis_types::TubeName;
 
 use super::render::lease_id;
 use crate::local::LocalQueues;
@@ -119,12 +119,6 @@ pub(crate) async fn release(local: &LocalQueues, queue: &TubeName, leases: Vec<L
 /// `http::Extensions`.
 #[derive(Clone, Debug)]
 pub struct NewLeases(pub(crate) Vec<Lease>);
-
-/// Truncates an error text to the length that is stored with a message.
-pub(crate) fn truncate_error(mut text: String) -> String {
-    text.truncate(text.floor_char_boundary(limits::ERROR_BYTES_MAX));
-    text
-}
 
 /// Reports an incident if a request fails or is canceled between the grant of its leases and its response. No worker
 /// has those leases, so their expiry must not count as a failure (ADR 0015).

@@ -216,6 +216,16 @@ impl Selection {
         Self::new(local, queue, state, Filter::default(), include_foreign).await
     }
 
+    fn decode(token: &str) -> Option<Self> {
+        let json = URL_SAFE_NO_PAD.decode(token.strip_prefix(NEW_FILTER_PREFIX).unwrap_or(token));
+        serde_json::from_slice(&json.ok()?).ok()
+    }
+
+    /// Returns the state and the filter of the selection in `token`.
+    pub(crate) fn conditions(token: &str) -> Option<(Option<MessageState>, Filter)> {
+        Self::decode(token).map(|selection| (selection.state, selection.filter))
+    }
+
     pub(crate) fn parse(
         local: &LocalQueues,
         text: &str,
@@ -223,11 +233,7 @@ impl Selection {
     ) -> Result<Self, Problem> {
         let invalid =
             |detail: &str| Problem::new(Code::SelectionNeeded, detail).with_field("selection");
-        let json = URL_SAFE_NO_PAD
-            .decode(text.strip_prefix(NEW_FILTER_PREFIX).unwrap_or(text))
-            .ok();
-        let selection = json.and_then(|json| serde_json::from_slice::<Self>(&json).ok());
-        let selection = selection
+        let selection = Self::decode(text)
             .ok_or_else(|| invalid("invalid selection: create one with POST …/selections"))?;
         if selection.queue != *queue {
             return Err(invalid("this selection belongs to another queue"));

@@ -147,7 +147,7 @@ pub(super) fn decode_body(text: &str) -> Result<Bytes, Problem> {
     STANDARD.decode(text).map(Bytes::from).map_err(invalid)
 }
 
-pub(super) fn check_labels(
+pub(crate) fn check_labels(
     labels: BTreeMap<String, String>,
 ) -> Result<Vec<(String, String)>, Problem> {
     check_range("the number of labels", labels.len(), 0..=limits::LABELS_MAX)

@@ -9,7 +9,7 @@ use trellis_api::{
 use trellis_queue::managed::{Disposition, QueuePosition};
 use trellis_types::{Seconds, limits};
 
-use super::leases::{self, truncate_error};
+use super::{error_text::shorten_error, leases};
 use crate::context::Context;
 
 pub(crate) async fn settle(
@@ -53,7 +53,7 @@ fn parse_outcomes(body: Settle) -> Result<Vec<(LeaseId, Disposition)>, Problem> 
     for failed in body.fail {
         let disposition = Disposition::Fail {
             delay_ms: delay_ms("fail.delay_s", failed.delay_s)?,
-            error: truncate_error(failed.error),
+            error: shorten_error(failed.error),
         };
         add("fail.lease_id", &failed.lease_id, disposition)?;
     }
@@ -73,7 +73,7 @@ fn parse_outcomes(body: Settle) -> Result<Vec<(LeaseId, Disposition)>, Problem> 
         add("extend.lease_id", &extended.lease_id, disposition)?;
     }
     for rejected in body.dead {
-        let error = truncate_error(rejected.error);
+        let error = shorten_error(rejected.error);
         add(
             "dead.lease_id",
             &rejected.lease_id,

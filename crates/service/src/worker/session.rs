@@ -29,7 +29,8 @@ use crate::{
     auth::{access::Caller, authenticator::VERIFY_INTERVAL},
     local::{LocalQueues, StateView},
     messages::{
-        leases::{check_consumer, lease_of, release, settle, truncate_error},
+        error_text::shorten_error,
+        leases::{check_consumer, lease_of, release, settle},
         render::{self, read_content},
     },
     routing::placement::remote_owner,
@@ -411,7 +412,7 @@ impl WorkerSession {
             parse_leases("retry", &frame.retry)?,
         );
         let has_failed = frame.error.is_some();
-        let error = truncate_error(frame.error.unwrap_or_default());
+        let error = shorten_error(frame.error.unwrap_or_default());
         let items = batch.leases.iter().map(|lease| {
             let is_acked = acked.contains(lease) || !(has_failed || retried.contains(lease));
             let disposition = match is_acked {

@@ -136,6 +136,7 @@ pub(crate) fn import(
     });
     let mut copier = Copier::new(progress_file)?;
     copier.report.remaining = Some(count_by_state(all_jobs.iter()));
+    copier.report.is_copy = true;
     copier.report.damages = damages;
     copier.report.losses = lost;
     let mut result = FileImport {
@@ -215,7 +216,7 @@ fn check_plain_jobs(
     if count_too_long > 0 {
         let reason = format!(
             "{} larger than the {} bytes that {to} accepts; the largest has {}: raise body_bytes_max on all target \
-             nodes (beanstalkd: -z). Nothing was moved",
+             nodes (beanstalkd: -z). Nothing was imported",
             if count_too_long == 1 {
                 "1 job is".to_owned()
             } else {
@@ -229,7 +230,7 @@ fn check_plain_jobs(
     let buried = count_by_state(plain_jobs.iter().copied()).buried;
     if buried > 0 && !target.supports_bury {
         let reason = format!(
-            "{to} does not support reserve-job, which is required to bury {}. Nothing was moved",
+            "{to} does not support reserve-job, which is required to bury {}. Nothing was imported",
             job_count_text(buried)
         );
         return Err(Failure::new(Exit::Failed, reason));

@@ -17,6 +17,8 @@ const LISTED_TUBES_MAX: usize = 50;
 /// The result of an import.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
+    /// Whether the source is a file, which keeps its jobs.
+    pub is_copy: bool,
     pub moved: u64,
     pub duplicates: PossibleDuplicates,
     /// The jobs that were not moved, or `None` if the source could not be queried.
@@ -55,8 +57,9 @@ impl Report {
 
     pub(crate) fn text(&self, elapsed: Duration) -> String {
         let mut text = format!(
-            "{} moved in {}\n",
+            "{} {} in {}\n",
             job_count_text(self.moved),
+            if self.is_copy { "copied" } else { "moved" },
             duration_text(elapsed)
         );
         match self.remaining {
@@ -67,6 +70,7 @@ impl Report {
                     remaining.text()
                 );
             }
+            Some(_) if self.is_copy => {}
             Some(_) => text += "no jobs left\n",
             None => {
                 text += "the number of remaining jobs is unknown: the source does not respond\n"
@@ -165,7 +169,7 @@ pub(crate) fn print_dry_run(
         text += &format!("and {} more tubes\n", with_commas(more));
     }
     print(&format!(
-        "{text}{} would be moved\n",
+        "{text}{} would be imported\n",
         job_count_text(total.total())
     ));
 }

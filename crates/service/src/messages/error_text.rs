@@ -1,0 +1,79 @@
+//! Shortens a worker's error text to the length that is stored with a message.
+
+use trellis_types::limits::ERROR_BYTES_MAX;
+
+const ELLIPSIS: &str = " … ";
+
+/// The share of the text's beginning. The end gets more, because it follows the ellipsis without any context.
+const HEAD_BYTES_MAX: usize = 80;
+
+/// How far a cut may move to reach a space. Similar errors are then cut at the same word, and so have the same cause.
+const WORD_BYTES_MAX: usize = 24;
+
+/// Keeps both ends of a long error. Java and JavaScript name the exception first, whereas Python and Go name it last.
+pub(crate) fn shorten_error(text: String) -> String {
+    if text.len() <= ERROR_BYTES_MAX {
+        return text;
+    }
+    let text = text.trim();
+    if text.len() <= ERROR_BYTES_MAX {
+        return text.to_owned();
+    }
+    let start = head(text, HEAD_BYTES_MAX);
+    let remaining = ERROR_BYTES_MAX - HEAD_BYTES_MAX - ELLIPSIS.len();
+    match text.rsplit_once('\n') {
+        // The last line of a traceback begins with the exception.
+        Some((_, line)) if line.len() > remaining => {
+            let half = (remaining - ELLIPSIS.len()) / 2;
+            [start, head(line, half), tail(line, half)].join(ELLIPSIS)
+        }
+        _ => [start, tail(text, remaining)].join(ELLIPSIS),
+    }
+}
+
+fn head(text: &str, bytes: usize) -> &str {
+    let head = &text[..text.floor_char_boundary(bytes)];
+    match head.rsplit_once(char::is_whitespace) {
+        Some((words, cut)) if cut.len() <= WORD_BYTES_MAX => words.trim_end(),
+        _ => head,
+    }
+}
+
+fn tail(text: &str, bytes: usize) -> &str {
+    let (omitted, tail) = text.split_at(text.ceil_char_boundary(text.len().saturating_sub(bytes)));
+    match tail.split_once(char::is_whitespace) {
+        Some((cut, words))
+            if cut.len() <= WORD_BYTES_MAX && !omitted.ends_with(char::is_whitespace) =>
+        {
+            words.trim_start()
+        }
+        _ => tail,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_ends_of_a_long_error_are_kept() {
+        let frames = "  File \"worker.py\", line 88, in run\n".repeat(9);
+        for (text, parts) in [
+            (
+                format!("Traceback:\n{frames}KeyError: 'locale'\n"),
+                ["Traceback:", "KeyError: 'locale'"],
+            ),
+            (
+                format!("Traceback:\n{frames}ValueError: {}end", "ü ".repeat(90)),
+                ["ValueError:", "end"],
+            ),
+            (format!("a{}z", "注".repeat(90)), ["a注", "注z"]),
+        ] {
+            let short = shorten_error(text);
+            assert!(short.len() <= ERROR_BYTES_MAX, "{short}");
+            assert!(parts.iter().all(|part| short.contains(part)), "{short}");
+        }
+        let longest = " ".repeat(ERROR_BYTES_MAX);
+        assert_eq!(shorten_error(longest.clone()), longest);
+    }
+}
