@@ -279,3 +279,33 @@ fn a_worker_finishes_a_job_of_another_group_after_its_node_has_died() {
         .expect_reply(&Request::Touch(job), &Reply::Touched)
         .expect("a takeover");
 }
+
+#[test]
+fn a_waiting_placement_completes_when_its_tube_becomes_empty() {
+    let cluster = Cluster::builder()
+        .groups(2)
+        .nodes(1)
+        .start()
+        .expect("the groups become ready");
+    let mut producer = Client::for_tube(cluster.address(0), &tube("busy")).expect("a client");
+    let job = producer.put("old", 0).expect("a put");
+    let (admin, body) = (
+        cluster.admin_address(1),
+        r#"{"pattern":"busy","groups":[1],"wait_s":20}"#,
+    );
+    let placement =
+        thread::spawn(move || http_request(admin, "POST", "/v1/routing", body, REQUEST_TIMEOUT));
+    wait_until("the pending rule", || {
+        let listed = trellis_testkit::admin::get(admin, "/v1/groups").expect("a response");
+        listed
+            .contains(r#""placing":true"#)
+            .then_some(())
+            .ok_or(listed)
+    });
+    producer
+        .expect_reply(&Request::Delete(job), &Reply::Deleted)
+        .expect("deleted");
+    let placed = placement.join().expect("no panic").expect("a response");
+    assert_eq!(placed.status, 200, "{}", placed.body);
+    assert_eq!(producer.put("new", 0).expect("a put").group().0, 1);
+}

@@ -91,8 +91,12 @@ pub fn run(command: GroupCommand) -> Result<(), Failure> {
 }
 
 /// Runs `trellis tubes place`, or `unplace` if `groups` is empty.
-pub fn place(pattern: &str, groups: &[u16], admin: &AdminArgs) -> Result<(), Failure> {
-    let body = json!({ "pattern": pattern, "groups": groups });
+pub fn place(pattern: &str, groups: &[u16], wait_s: u32, admin: &AdminArgs) -> Result<(), Failure> {
+    let mut body = json!({ "pattern": pattern, "groups": groups });
+    // Older releases refuse the field.
+    if wait_s > 0 {
+        body["wait_s"] = wait_s.into();
+    }
     print_result(admin.connect()?.post("/v1/routing", &body)?)
 }
 

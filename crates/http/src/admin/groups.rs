@@ -39,6 +39,9 @@ pub(crate) struct Placement {
     pattern: String,
     /// An empty list removes the pattern.
     groups: Vec<u16>,
+    /// How long to wait for the tubes to become empty.
+    #[serde(default)]
+    wait_s: u32,
 }
 
 pub(crate) async fn list(State(state): State<AdminState>) -> Response {
@@ -83,7 +86,9 @@ pub(crate) async fn place_tubes(
     JsonBody(body): JsonBody<Placement>,
 ) -> Response {
     run_node_change(&state, |node| async move {
-        node.groups().place_tubes(&body.pattern, &body.groups).await
+        node.groups()
+            .place_tubes(&body.pattern, &body.groups, body.wait_s)
+            .await
     })
     .await
 }

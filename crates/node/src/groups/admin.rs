@@ -30,6 +30,9 @@ const GROUPS_LEVEL: u32 = 2;
 /// The timeout for a forwarded change.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// The longest wait of a placement. With the calls to the other groups, it must end within [`FORWARD_TIMEOUT`].
+const PLACEMENT_WAIT_MAX_S: u32 = 20;
+
 /// A description of the completed change for the operator, or the reason why it failed.
 type ChangeResult = Result<String, AdminError>;
 
@@ -140,9 +143,13 @@ async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> C
             address,
             empty,
         }) => replace(context, group_id(number)?, &address, empty).await,
-        GroupChange::Place(group_change_request::Place { pattern, to }) => {
+        GroupChange::Place(group_change_request::Place {
+            pattern,
+            to,
+            wait_s,
+        }) => {
             let to = to.into_iter().map(group_id).collect::<Result<_, _>>()?;
-            place(context, pattern, to).await
+            place(context, pattern, to, wait_s).await
         }
     }
 }
@@ -243,8 +250,18 @@ async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult 
 }
 
 /// Assigns the tubes that match `pattern` to the groups in `to`. An empty `to` removes the rule, so that the other
-/// rules apply.
-async fn place(context: &Arc<ClusterContext>, pattern: String, to: Vec<GroupId>) -> ChangeResult {
+/// rules apply. For up to `wait_s` seconds, it holds back puts to these tubes while it waits for them to become empty.
+async fn place(
+    context: &Arc<ClusterContext>,
+    pattern: String,
+    to: Vec<GroupId>,
+    wait_s: u32,
+) -> ChangeResult {
+    if wait_s > PLACEMENT_WAIT_MAX_S {
+        return Err(AdminError::permanent(format!(
+            "a placement can wait for at most {PLACEMENT_WAIT_MAX_S} s"
+        )));
+    }
     let prefix = pattern.strip_suffix('*');
     let example = prefix.map_or_else(|| pattern.clone(), |prefix| format!("{prefix}x"));
     if TubeName::parse(example.as_bytes()).is_err() {
@@ -254,7 +271,7 @@ async fn place(context: &Arc<ClusterContext>, pattern: String, to: Vec<GroupId>)
     }
     let _guard = context.change_lock.lock().await;
     // First complete or roll back any placement that a previous leader started.
-    let previous_placement = rollout::finish_placement(context).await;
+    let previous_placement = rollout::finish_placement(context, Duration::ZERO).await;
     let table = current_table(context)?;
     if table.rules().any(|rule| rule.from.is_some()) {
         return Err(previous_placement
@@ -301,7 +318,7 @@ async fn place(context: &Arc<ClusterContext>, pattern: String, to: Vec<GroupId>)
         from: Some(old_rule.map(|rule| rule.to).unwrap_or_default()),
     });
     commit_table(context, &table, table.groups.clone(), rules).await?;
-    rollout::finish_placement(context).await?;
+    rollout::finish_placement(context, Duration::from_secs(wait_s.into())).await?;
     Ok(match to.is_empty() {
         true => {
             format!("removed the rule for {pattern}; the remaining rules now apply to its tubes")

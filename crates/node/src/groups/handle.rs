@@ -79,11 +79,17 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// Fails, for example, if a matching tube has jobs in another group.
-    pub async fn place_tubes(&self, pattern: &str, groups: &[u16]) -> Result<String, AdminError> {
+    /// Fails, for example, if a matching tube still has jobs in another group after `wait_s` seconds.
+    pub async fn place_tubes(
+        &self,
+        pattern: &str,
+        groups: &[u16],
+        wait_s: u32,
+    ) -> Result<String, AdminError> {
         let placement = pb::group_change_request::Place {
             pattern: pattern.to_owned(),
             to: groups.iter().map(|group| u32::from(*group)).collect(),
+            wait_s,
         };
         submit_change(&self.context, GroupChange::Place(placement)).await
     }

@@ -36,7 +36,10 @@ const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the leader of group 0 checks whether the other groups have the current table.
 const ROLLOUT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often it contacts the groups that already have the table, to learn of changes to their addresses.
+/// How often a waiting placement checks whether its tubes are empty. Each check scans all tubes of every group.
+const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often the leader of group 0 contacts the groups that already have the table, to learn of changes to their addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Sends `table` to the cluster at `address`, as group `number`, and returns that cluster's status. Without a table, it
@@ -260,29 +263,22 @@ async fn install_table(
         .map_err(AdminError::retryable)
 }
 
-/// Commits the pending rules if all groups agree. Otherwise rolls them back and returns the reason. The caller must
-/// hold `change_lock`.
-pub(super) async fn finish_placement(context: &ClusterContext) -> Result<(), AdminError> {
-    let local = with_machine(context, |machine| {
-        (machine.routing().cloned(), machine.first_misplaced_tube())
-    });
-    let Some((Some(table), local_misplaced)) = local else {
-        return Ok(());
+/// Sends `table` to all groups, and returns the first reason why its pending rules cannot be committed.
+async fn placement_error(context: &ClusterContext, table: &RoutingTable) -> Option<AdminError> {
+    let Some(local_misplaced) = with_machine(context, Machine::first_misplaced_tube) else {
+        return Some(AdminError::retryable("this node is still starting"));
     };
-    if table.rules().all(|rule| rule.from.is_none()) {
-        return Ok(());
-    }
-    let groups = other_groups(&table);
+    let groups = other_groups(table);
     let replies = join_all(
         groups
             .iter()
-            .map(|group| adopt_in_group(context, group, Some(&table))),
+            .map(|group| adopt_in_group(context, group, Some(table))),
     )
     .await;
     let mut first_error = local_misplaced.map(|tube| misplaced_tube_error(&tube, GroupId(0)));
     for (group, reply) in groups.iter().zip(replies) {
         let group_error = match reply {
-            Ok(reply) if !has_table(&reply, &table) => Some(AdminError::retryable(format!(
+            Ok(reply) if !has_table(&reply, table) => Some(AdminError::retryable(format!(
                 "group {} has not accepted the routing table yet",
                 group.number
             ))),
@@ -299,6 +295,29 @@ pub(super) async fn finish_placement(context: &ClusterContext) -> Result<(), Adm
         };
         first_error = first_error.or(group_error);
     }
+    first_error
+}
+
+/// Commits the pending rules if all groups agree within `wait`. Otherwise rolls them back and returns the reason. The
+/// caller must hold `change_lock`.
+pub(super) async fn finish_placement(
+    context: &ClusterContext,
+    wait: Duration,
+) -> Result<(), AdminError> {
+    let table = with_machine(context, |machine| machine.routing().cloned()).flatten();
+    let Some(table) = table.filter(|table| table.rules().any(|rule| rule.from.is_some())) else {
+        return Ok(());
+    };
+    let deadline = Instant::now() + wait;
+    let first_error = loop {
+        match placement_error(context, &table).await {
+            Some(_) if Instant::now() < deadline && context.leader_term().is_some() => {
+                sleep_until(Instant::now() + PLACEMENT_POLL_INTERVAL).await;
+            }
+            result => break result,
+        }
+    };
+    let groups = other_groups(&table);
     let rules = table.rules().cloned();
     let rules: Vec<RoutingRule> = match first_error.is_none() {
         true => rules.filter_map(commit_rule).collect(),
@@ -381,7 +400,7 @@ pub(crate) async fn run_rollout(context: Arc<ClusterContext>) {
         let Ok(_guard) = context.change_lock.try_lock() else {
             continue;
         };
-        if let Err(error) = finish_placement(&context).await {
+        if let Err(error) = finish_placement(&context, Duration::ZERO).await {
             info!(refused = %error, "placement rule rolled back");
         }
         let Some(table) = group_0_table(&context) else {

@@ -61,7 +61,7 @@ impl Group {
             .run(first.groups().add_group(&address))
             .expect("a second group");
         groups[0]
-            .run(first.groups().place_tubes("far*", &[1]))
+            .run(first.groups().place_tubes("far*", &[1], 0))
             .expect("a placement");
         for group in &groups {
             group.cluster.wait("the routing table", |cluster| {

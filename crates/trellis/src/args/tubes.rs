@@ -6,6 +6,7 @@ use trellis_cli::{
     args::{AdminArgs, CommonArgs},
     confirm::ConfirmArgs,
     queues::{FilterArgs, PageArgs},
+    units::seconds_within,
 };
 
 /// Subcommands of `trellis tubes`.
@@ -38,6 +39,9 @@ pub(crate) enum TubesCommand {
         /// Group number. With several numbers, separated by commas, each tube is assigned to one of them by its name.
         #[arg(long, value_name = "GROUP", required = true, value_delimiter = ',')]
         group: Vec<u16>,
+        /// Wait up to this long, at most 20s, for the tubes to become empty. Puts to them are held back meanwhile.
+        #[arg(long, value_name = "TIME", default_value_t = 0, value_parser = seconds_within::<u32>(0..=20))]
+        wait: u32,
         #[command(flatten)]
         admin: AdminArgs,
     },

@@ -20,9 +20,10 @@ pub(super) fn run(command: TubesCommand) -> Result<(), Failure> {
         TubesCommand::Place {
             pattern,
             group,
+            wait,
             admin,
-        } => groups::place(&pattern, &group, &admin),
-        TubesCommand::Unplace { pattern, admin } => groups::place(&pattern, &[], &admin),
+        } => groups::place(&pattern, &group, wait, &admin),
+        TubesCommand::Unplace { pattern, admin } => groups::place(&pattern, &[], 0, &admin),
         TubesCommand::Jobs {
             tube,
             filter,
