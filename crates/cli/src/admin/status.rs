@@ -210,7 +210,7 @@ fn format_cluster_warnings(status: &Value) -> String {
         .flatten();
     let groups = groups.map(|group| {
         let (number, reason) = (&group["group"], format_scalar(&group["reason"]));
-        format!("shard {number} (group {number}) is unreachable: {reason}\n")
+        format!("shard {number} is unreachable: {reason} (see `trellis group list`)\n")
     });
     fork.into_iter().chain(groups).collect()
 }
@@ -317,7 +317,7 @@ mod tests {
             format_status(&status),
             "ready; 0 of 0 voters reachable\n\
              SPLIT BRAIN (forked): two clusters have the same jobs\n\
-             shard 1 (group 1) is unreachable: no node responds at b:1\n\
+             shard 1 is unreachable: no node responds at b:1 (see `trellis group list`)\n\
              \ngroup: 0\n"
         );
     }
