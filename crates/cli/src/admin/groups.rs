@@ -38,12 +38,18 @@ pub enum GroupCommand {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Replace a group with a cluster restored from its backup.
+    /// Replace a shard with a restored or recovered copy.
+    ///
+    /// Send it to a node of shard 0. To replace shard 0, send it to a node of each other shard. If several shards were
+    /// restored, the order does not matter.
     Replace {
         /// Group number.
         group: u16,
         /// Peer address of a node of the restored cluster, as HOST:PORT.
         address: String,
+        /// The cluster is new and empty, because the shard was lost without a backup. Its jobs and queues are given up.
+        #[arg(long)]
+        empty: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -70,9 +76,14 @@ pub fn run(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Replace {
             group,
             address,
+            empty,
             admin,
         } => {
-            let body = json!({ "address": address });
+            let mut body = json!({ "address": address });
+            // Older releases refuse the field.
+            if empty {
+                body["empty"] = true.into();
+            }
             let path = format!("/v1/groups/{group}");
             print_result(admin.connect()?.put(&path, &body)?)
         }
@@ -80,8 +91,12 @@ pub fn run(command: GroupCommand) -> Result<(), Failure> {
 }
 
 /// Runs `trellis tubes place`, or `unplace` if `groups` is empty.
-pub fn place(pattern: &str, groups: &[u16], admin: &AdminArgs) -> Result<(), Failure> {
-    let body = json!({ "pattern": pattern, "groups": groups });
+pub fn place(pattern: &str, groups: &[u16], wait_s: u32, admin: &AdminArgs) -> Result<(), Failure> {
+    let mut body = json!({ "pattern": pattern, "groups": groups });
+    // Older releases refuse the field.
+    if wait_s > 0 {
+        body["wait_s"] = wait_s.into();
+    }
     print_result(admin.connect()?.post("/v1/routing", &body)?)
 }
 

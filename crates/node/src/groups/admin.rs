@@ -6,11 +6,11 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 use trellis_cluster::{
     AdminError, ClusterContext, HOPS_MAX, change_reply, forward_target, no_leader_reply,
 };
-use trellis_queue::{GroupEntry, Machine, RoutingRule, RoutingTable};
+use trellis_queue::{GroupEntry, Machine, RoutingRule};
 use trellis_rpc::pb::{
     self,
     group_change_request::{self, GroupChange},
@@ -18,8 +18,9 @@ use trellis_rpc::pb::{
 use trellis_types::{GroupId, TubeName, limits};
 
 use super::{
+    replace::replace,
     rollout::{self, adopt},
-    table::{commit_table, link_client, local_group_entry, with_machine},
+    table::{commit_table, current_table, link_client, rules, with_machine},
 };
 use crate::tasks::unrouted::RECONNECT_GRACE;
 
@@ -28,6 +29,9 @@ const GROUPS_LEVEL: u32 = 2;
 
 /// The timeout for a forwarded change.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// The longest wait of a placement. With the calls to the other groups, it must end within [`FORWARD_TIMEOUT`].
+const PLACEMENT_WAIT_MAX_S: u32 = 20;
 
 /// A description of the completed change for the operator, or the reason why it failed.
 type ChangeResult = Result<String, AdminError>;
@@ -106,6 +110,12 @@ pub(super) async fn route_change(
         let response = async { link_client(context, address)?.order(request.clone()).await };
         match timeout(FORWARD_TIMEOUT, response).await {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
+            Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
+                return Ok(change_reply(Err(AdminError::permanent(format!(
+                    "shard 0 at {address} does not accept this shard; after a restore or recovery, send `trellis group \
+                     replace` to a node of shard 0"
+                )))));
+            }
             Ok(Err(_)) => {}
             // The change may have been applied, so it is not sent to the next address.
             Err(_) => break,
@@ -128,12 +138,18 @@ async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> C
     match change {
         GroupChange::Add(address) => add(context, &address).await,
         GroupChange::Remove(number) => remove(context, group_id(number)?).await,
-        GroupChange::Replace(group_change_request::Replace { number, address }) => {
-            replace(context, group_id(number)?, &address).await
-        }
-        GroupChange::Place(group_change_request::Place { pattern, to }) => {
+        GroupChange::Replace(group_change_request::Replace {
+            number,
+            address,
+            empty,
+        }) => replace(context, group_id(number)?, &address, empty).await,
+        GroupChange::Place(group_change_request::Place {
+            pattern,
+            to,
+            wait_s,
+        }) => {
             let to = to.into_iter().map(group_id).collect::<Result<_, _>>()?;
-            place(context, pattern, to).await
+            place(context, pattern, to, wait_s).await
         }
     }
 }
@@ -147,19 +163,6 @@ fn group_id(number: u32) -> Result<GroupId, AdminError> {
             limits::GROUPS_MAX - 1
         ))
     })
-}
-
-/// Returns the routing table, or a single-group table if there is none yet.
-fn current_table(context: &ClusterContext) -> Result<RoutingTable, AdminError> {
-    let stored = with_machine(context, |machine| machine.routing().cloned());
-    let local_entry = local_group_entry(context, GroupId(0))?;
-    Ok(stored
-        .flatten()
-        .unwrap_or_else(|| RoutingTable::new(0, vec![local_entry], [])))
-}
-
-fn rules(table: &RoutingTable) -> Vec<RoutingRule> {
-    table.rules().cloned().collect()
 }
 
 async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
@@ -183,7 +186,13 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
             number => format!("{address} is already a node of group {number}"),
         }));
     }
-    if !target.is_fresh || target.routing_version > 0 {
+    if target.routing_version > 0 {
+        return Err(AdminError::permanent(format!(
+            "the cluster at {address} is or was a shard: reconnect a restored shard with `trellis group replace`, and \
+             start a new one with empty data directories"
+        )));
+    }
+    if !target.is_fresh {
         return Err(AdminError::permanent(format!(
             "the cluster at {address} has or had jobs whose IDs clients may know: a new group must start with empty \
              data directories"
@@ -205,47 +214,6 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     tokio::time::sleep(RECONNECT_GRACE + Duration::from_millis(500)).await;
     Ok(format!(
         "added group {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"
-    ))
-}
-
-async fn replace(context: &Arc<ClusterContext>, number: GroupId, address: &str) -> ChangeResult {
-    let _guard = context.change_lock.lock().await;
-    let local_group = with_machine(context, Machine::group).unwrap_or_default();
-    if number == local_group {
-        return Err(AdminError::permanent(format!(
-            "this node belongs to group {number}: send the command to a node of another group{}",
-            match number {
-                GroupId(0) =>
-                    ", and repeat it for every other group, because each has recorded the identity of group 0",
-                _ => "",
-            }
-        )));
-    }
-    let table = current_table(context)?;
-    if table.group(number).is_none() {
-        return Err(AdminError::permanent(format!(
-            "cannot replace group {number}: it does not exist"
-        )));
-    }
-    let target = adopt(context, address, number, None).await?;
-    if target.group != u32::from(number.0) {
-        return Err(AdminError::permanent(format!(
-            "the cluster at {address} is group {}, not a copy of group {number}: restore a backup of the group that \
-             you are replacing",
-            target.group
-        )));
-    }
-    let mut groups = table.groups.clone();
-    for group in groups.iter_mut().filter(|group| group.number == number) {
-        group.cluster_id = [target.cluster_high, target.cluster_low];
-        group.addresses.clone_from(&target.addresses);
-    }
-    let table = commit_table(context, &table, groups, rules(&table)).await?;
-    if number != GroupId(0) {
-        adopt(context, address, number, Some(&table)).await?;
-    }
-    Ok(format!(
-        "group {local_group} now uses the cluster at {address} as group {number}"
     ))
 }
 
@@ -282,8 +250,18 @@ async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult 
 }
 
 /// Assigns the tubes that match `pattern` to the groups in `to`. An empty `to` removes the rule, so that the other
-/// rules apply.
-async fn place(context: &Arc<ClusterContext>, pattern: String, to: Vec<GroupId>) -> ChangeResult {
+/// rules apply. For up to `wait_s` seconds, it holds back puts to these tubes while it waits for them to become empty.
+async fn place(
+    context: &Arc<ClusterContext>,
+    pattern: String,
+    to: Vec<GroupId>,
+    wait_s: u32,
+) -> ChangeResult {
+    if wait_s > PLACEMENT_WAIT_MAX_S {
+        return Err(AdminError::permanent(format!(
+            "a placement can wait for at most {PLACEMENT_WAIT_MAX_S} s"
+        )));
+    }
     let prefix = pattern.strip_suffix('*');
     let example = prefix.map_or_else(|| pattern.clone(), |prefix| format!("{prefix}x"));
     if TubeName::parse(example.as_bytes()).is_err() {
@@ -293,7 +271,7 @@ async fn place(context: &Arc<ClusterContext>, pattern: String, to: Vec<GroupId>)
     }
     let _guard = context.change_lock.lock().await;
     // First complete or roll back any placement that a previous leader started.
-    let previous_placement = rollout::finish_placement(context).await;
+    let previous_placement = rollout::finish_placement(context, Duration::ZERO).await;
     let table = current_table(context)?;
     if table.rules().any(|rule| rule.from.is_some()) {
         return Err(previous_placement
@@ -340,7 +318,7 @@ async fn place(context: &Arc<ClusterContext>, pattern: String, to: Vec<GroupId>)
         from: Some(old_rule.map(|rule| rule.to).unwrap_or_default()),
     });
     commit_table(context, &table, table.groups.clone(), rules).await?;
-    rollout::finish_placement(context).await?;
+    rollout::finish_placement(context, Duration::from_secs(wait_s.into())).await?;
     Ok(match to.is_empty() {
         true => {
             format!("removed the rule for {pattern}; the remaining rules now apply to its tubes")

@@ -86,6 +86,7 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, RowError> {
             history_bytes_max: row.history_bytes_max,
             history_cluster_id: row.history_cluster_id,
             default_messages_max: row.default_messages_max,
+            replaced_clusters: row.replaced_clusters.into_iter().map(Into::into).collect(),
             retention_pauses: (row.retention_pauses.iter())
                 .map(|pause| RetentionPause {
                     from: Timestamp(pause.from),
@@ -178,6 +179,12 @@ fn encode_meta(row: &MetaRow) -> pb::MetaRow {
         history_cluster_id: row.history_cluster_id,
         default_messages_max: row.default_messages_max,
         first_level_3_job: row.first_level_3_job,
+        replaced_clusters: row
+            .replaced_clusters
+            .iter()
+            .copied()
+            .map(Into::into)
+            .collect(),
         retention_pauses: (row.retention_pauses.iter())
             .map(|pause| pb::RetentionPause {
                 from: pause.from.0,
@@ -388,6 +395,10 @@ mod tests {
                 history_bytes_max: Some(0),
                 history_cluster_id: 18,
                 default_messages_max: 21,
+                replaced_clusters: vec![trellis_queue::ReplacedCluster {
+                    group: trellis_types::GroupId(21),
+                    cluster_id: [22, 23],
+                }],
                 retention_pauses: vec![RetentionPause {
                     from: Timestamp(19),
                     until: Timestamp(20),
