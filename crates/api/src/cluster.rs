@@ -19,6 +19,10 @@ pub struct Cluster {
     pub leader: Option<String>,
     /// The nodes of its group.
     pub members: Vec<Member>,
+    /// The memory of its shard. Omitted by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Memory, required = false)]
+    pub memory: Option<Memory>,
     /// All groups (shards), by number. Omitted if there is only one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
@@ -37,6 +41,10 @@ pub struct Group {
     pub silent: bool,
     /// Its leader, if known.
     pub leader: Option<String>,
+    /// Its memory. Omitted if it did not respond, or runs an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Memory, required = false)]
+    pub memory: Option<Memory>,
     /// Its nodes.
     pub members: Vec<Member>,
 }
@@ -64,6 +72,15 @@ pub struct Member {
     pub lag: Option<u64>,
     /// Its disk space, if known.
     pub disk: Option<Disk>,
+}
+
+/// The memory of a shard's jobs, messages and queues, in bytes.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Memory {
+    /// The memory in use.
+    pub used: u64,
+    /// The value of `used` at which new jobs and messages are refused.
+    pub allowed: u64,
 }
 
 /// Disk space in bytes.

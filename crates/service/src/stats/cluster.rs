@@ -2,7 +2,7 @@
 
 use trellis_api::{
     Problem, Request,
-    cluster::{Cluster, Disk, Group, Member},
+    cluster::{Cluster, Disk, Group, Member, Memory},
     routes,
 };
 use trellis_queue::{RoutingRule, RoutingTable};
@@ -15,6 +15,10 @@ pub(crate) async fn show(
     _: Request<routes::ShowCluster>,
 ) -> Result<Cluster, Problem> {
     let status = cx.local.node()?.cluster().status();
+    let memory = Some(Memory {
+        used: status.memory_used_bytes,
+        allowed: status.memory_allowed_bytes,
+    });
     let members = status.members.into_iter().map(|member| Member {
         name: member.name,
         id: member.node,
@@ -39,6 +43,7 @@ pub(crate) async fn show(
             group,
             queues: Vec::new(),
             silent: response.is_none(),
+            memory: response.as_ref().and_then(|response| response.memory),
             leader: response
                 .as_ref()
                 .and_then(|response| response.leader.clone()),
@@ -54,6 +59,7 @@ pub(crate) async fn show(
             group: home,
             queues: Vec::new(),
             silent: false,
+            memory,
             leader: status.leader.clone(),
             members: members.clone(),
         });
@@ -64,6 +70,7 @@ pub(crate) async fn show(
     }
     Ok(Cluster {
         members,
+        memory,
         groups,
         node: status.name,
         version: status.version,
