@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
 use trellis_queue::{
-    Batch, BatchItem, Command, Entry, EntryContent, LeaderCommand, Machine, Setting,
+    Batch, BatchItem, Command, Entry, EntryContent, LeaderCommand, Machine, ReplacedCluster, Setting,
     UndeliveredJobs,
 };
 use trellis_types::{
-    ConnectionId, Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp,
+    ConnectionId, Epoch, GroupId, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp,
     TubeName,
 };
 
@@ -325,6 +325,10 @@ fn leader_command() -> impl Strategy<Value = LeaderCommandTemplate> {
             .prop_map(|(node, offset, ms)| LeaderCommandTemplate::Revoke(node, offset, ms)),
         2 => Just(LeaderCommandTemplate::Literal(LeaderCommand::Tick)),
         2 => setting.prop_map(|setting| LeaderCommandTemplate::Literal(LeaderCommand::Set(setting))),
+        1 => (0..2_u16, 0..3_u64).prop_map(|(group, id)| {
+            let replaced = ReplacedCluster { group: GroupId(group), cluster_id: [id, 0] };
+            LeaderCommandTemplate::Literal(LeaderCommand::RecordReplaced(replaced))
+        }),
         // Rarely retire a real node, because all its later batches are rejected.
         1 => prop_oneof![9 => Just(NodeId(9)), 1 => node()]
             .prop_map(|node| LeaderCommandTemplate::Literal(LeaderCommand::RetireNode(node))),

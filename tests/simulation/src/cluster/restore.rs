@@ -4,7 +4,7 @@ use std::{io, sync::Arc};
 
 use trellis_cluster::{Identity, IdentityChange, testing::MemoryIdentity};
 use trellis_consensus::{Member, Membership, Position, StateStore, testing::MemoryState};
-use trellis_queue::{Change, FEATURE_LEVEL, Machine, MetaRow, Row};
+use trellis_queue::{Change, FEATURE_LEVEL, Machine, MetaRow, ReplacedCluster, Row};
 use trellis_rpc::ClusterId;
 use trellis_types::{NodeId, Timestamp};
 
@@ -41,12 +41,16 @@ impl World {
         backup.log_flushed(u64::MAX);
         backup.hold_windows(false);
         let loaded = backup.load()?;
-        // Make the same changes as `trellis restore`, but with a fixed gap in the job IDs, and with retention paused
-        // from the time of the last entry.
+        // Make the same changes as `trellis restore`, but with a fixed gap in the job IDs, an arbitrary ID for
+        // the replaced cluster, and retention paused from the time of the last entry.
         let mut machine = with_meta(&loaded.machine, |meta| {
             meta.raise_level(FEATURE_LEVEL);
             meta.skip_ids(1_000_000_000);
             meta.pause_retention(meta.now);
+            meta.record_replaced(ReplacedCluster {
+                group: loaded.machine.group(),
+                cluster_id: [meta.now.0, applied],
+            });
         })?;
         machine.discard_history();
         let dir = &mut self.hosts[0].dir;
