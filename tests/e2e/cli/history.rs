@@ -440,6 +440,15 @@ fn dropped_messages_of_a_period_are_listed_and_resent_once() {
     shell
         .ok(&format!("queues show {}", ids[0]))
         .expect_exit(0, &format!("resent as {copy}"));
+
+    shell.ack_all("mail");
+    for expected in [1, 0] {
+        let resent = shell.ok("queues resend mail --state done --yes --json");
+        assert_eq!(resent.json()["done"], expected);
+        if expected > 0 {
+            shell.ack_all("mail");
+        }
+    }
 }
 
 #[test]

@@ -92,7 +92,10 @@ fn resend_matching(client: &Client, queue: &TubeName, args: &ResendArgs) -> Resu
     })?;
     let (mut jobs, mut already_resent, mut not_kept) = (BTreeSet::new(), 0, 0);
     let (history, unsearched) = for_each_match(client, queue, query, |message| {
-        if originals.contains(&message.id) {
+        // The copies that an earlier run sent may be done by now, and so match too.
+        let is_done_copy =
+            args.state.as_deref() == Some("done") && message.labels.contains_key(RESENT_FROM);
+        if originals.contains(&message.id) || is_done_copy {
             already_resent += 1;
         } else if has_body(&message) {
             jobs.extend(parse_id("id", &message.id));

@@ -85,20 +85,24 @@ pub(super) async fn replace(
     groups[0] = local_group_entry(context, GroupId(0))?;
     // The other group ignores a table unless its version is above its own.
     let newest = RoutingTable::new(table.version.max(target.routing_version), Vec::new(), []);
+    let request = |table: &RoutingTable, skip_ids| pb::AdoptRequest {
+        group: number.0.into(),
+        table: Some(table.into()),
+        hops_left: HOPS_MAX,
+        skip_ids,
+    };
+    // An empty cluster must skip the lost group's job IDs before the table is committed. From then on, it would also
+    // accept the table from the periodic rollout, which skips none.
+    if is_empty {
+        let next = RoutingTable::new(newest.version + 1, groups.clone(), rules(&table));
+        let skip_ids = LOST_IDS_MAX - target.cluster_low % (LOST_IDS_MAX / 2);
+        rollout::send_adopt(context, address, request(&next, skip_ids)).await?;
+    }
     let table = commit_table(context, &newest, groups, rules(&table)).await?;
     if !is_mutual {
         return Ok(with_remaining_step(context, &done, local_group, number));
     }
-    let request = pb::AdoptRequest {
-        group: number.0.into(),
-        table: Some((&table).into()),
-        hops_left: HOPS_MAX,
-        skip_ids: match is_empty {
-            true => LOST_IDS_MAX - target.cluster_low % (LOST_IDS_MAX / 2),
-            false => 0,
-        },
-    };
-    rollout::send_adopt(context, address, request).await?;
+    rollout::send_adopt(context, address, request(&table, 0)).await?;
     Ok(done)
 }
 

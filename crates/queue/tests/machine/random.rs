@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
 use trellis_queue::{
-    Batch, BatchItem, Command, Entry, EntryContent, LeaderCommand, Machine, ReplacedCluster, Setting,
-    UndeliveredJobs,
+    Batch, BatchItem, Command, Entry, EntryContent, LeaderCommand, Machine, ReplacedCluster,
+    Setting, UndeliveredJobs,
 };
 use trellis_types::{
-    ConnectionId, Epoch, GroupId, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp,
-    TubeName,
+    ConnectionId, Epoch, GroupId, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId,
+    Timestamp, TubeName,
 };
 
 use crate::fixture::{incarnation, name};

@@ -3,12 +3,12 @@
 use trellis_api::stats::{Range, Series, Step};
 use trellis_node::Node;
 use trellis_queue::managed::{Resolution, Totals};
-use trellis_types::Timestamp;
+use trellis_types::{Timestamp, TubeName};
 
 use crate::calendar::{Calendar, format_seconds};
 
-/// The number of tubes per read, which limits how long a read blocks `apply`.
-const TUBES_PER_READ: usize = 1_000;
+/// The number of queues per read, which limits how long a read blocks `apply`.
+const QUEUES_PER_READ: usize = 1_000;
 
 /// Returns the resolution and the number of the steps in `range`.
 pub(super) fn steps_in(range: Range) -> (Resolution, u64) {
@@ -48,23 +48,22 @@ pub(crate) fn of_all_queues(node: &Node, range: Range, visible: impl Fn(&str) ->
     let mut sums: Vec<_> = (first..=current)
         .map(|number| (number, Totals::default()))
         .collect();
-    for offset in (0..).step_by(TUBES_PER_READ) {
-        let read = node.data_plane().with_machine(|machine| {
-            let mut tubes = machine.tubes().skip(offset).take(TUBES_PER_READ).peekable();
-            tubes.peek()?;
-            let buckets = tubes
-                .filter(|name| visible(name.as_str()))
+    let names = node
+        .data_plane()
+        .with_machine(|machine| machine.queues().map(|(name, _)| name.clone()).collect());
+    let mut names: Vec<TubeName> = names.unwrap_or_default();
+    names.retain(|name| visible(name.as_str()));
+    for names in names.chunks(QUEUES_PER_READ) {
+        node.data_plane().with_machine(|machine| {
+            let buckets = names
+                .iter()
                 .filter_map(|name| machine.time_buckets(name, resolution, count, now));
             for bucket in buckets.flatten() {
                 if let Some((_, sum)) = sums.get_mut((bucket.number - first) as usize) {
                     *sum = sum.plus(&bucket.totals);
                 }
             }
-            Some(())
         });
-        if read.flatten().is_none() {
-            break;
-        }
     }
     render(sums, resolution, now)
 }

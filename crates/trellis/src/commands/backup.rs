@@ -163,6 +163,18 @@ fn download(
         (Some(keep), Some(file)) => files::remove_oldest(file, &header.cluster, keep as usize)?,
         _ => Vec::new(),
     };
+    // Otherwise the operator would learn this only when the backups are needed.
+    if let Some(parent) = file
+        .as_deref()
+        .and_then(std::path::Path::parent)
+        .filter(|_| args.keep.is_some())
+        && let Err(refusal) = directory::with_latest(parent, None, |_| Ok(()))
+    {
+        eprintln!(
+            "trellis: warning: a restore from this directory would be refused: {}",
+            refusal.message
+        );
+    }
 
     let mut report = summary::to_json(
         &name,

@@ -75,11 +75,15 @@ impl Machine {
                 .queue_of(id)
                 .and_then(|tube| self.managed(tube))
                 .is_some_and(|managed| managed.config.policy.per_key.ordered);
+        // The retention period is computed from the delay, unless there is memory to store its start.
+        let keeps_delay = self.lacks_failure_memory(id);
         let update = |job: &mut Job| {
             if !is_ordered {
                 job.priority = priority;
             }
-            job.delay = delay;
+            if !keeps_delay {
+                job.delay = delay;
+            }
             job.releases = job.releases.saturating_add(1);
         };
         if let Some(tube) = self.queue_of(id) {

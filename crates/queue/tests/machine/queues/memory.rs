@@ -322,7 +322,42 @@ fn a_tube_that_fills_the_memory_can_be_limited_and_then_fail() {
     while let Some(lease) = fixture.lease_one(client, "noisy") {
         fixture.fail_lease(client, "noisy", lease);
     }
-    assert!(fixture.machine.memory_bytes() <= 2 * LIMIT);
+    assert!(fixture.machine.memory_bytes() <= 2 * LIMIT + 2 * LIMIT / 32);
+}
+
+#[test]
+fn a_converted_tube_whose_jobs_all_fail_frees_the_memory() {
+    let (mut fixture, client) = setup_at_level(4);
+    fixture.set(Setting::JobsMax(8 * JOBS_MAX));
+    while fixture.request(client, put("noisy", 0, 0, 60, "body")) != CommandReply::OutOfMemory {}
+    let dropping = Policy {
+        max_retries: Some(0),
+        exhausted: Some(trellis_queue::managed::ExhaustedAction::Drop),
+        ..two_retries()
+    };
+    fixture.configure_queue(client, "noisy", dropping);
+    while let Some(lease) = fixture.lease_one(client, "noisy") {
+        fixture.fail_lease(client, "noisy", lease);
+    }
+    let totals = fixture.totals("noisy");
+    assert_eq!(totals.dropped, totals.moved_in);
+}
+
+#[test]
+fn a_release_does_not_shorten_the_retention_of_a_converted_job_when_memory_is_full() {
+    let (mut fixture, client) = setup_at_level(4);
+    fixture.set(Setting::JobsMax(JOBS_MAX));
+    while fixture.request(client, put("noisy", 0, 600, 60, "body")) != CommandReply::OutOfMemory {}
+    let policy = Policy {
+        retention: Some(Seconds(120)),
+        ..two_retries()
+    };
+    fixture.configure_queue(client, "noisy", policy);
+    fixture.at(601).tick();
+    let job = fixture.try_reserve(client, &["noisy"]).expect("a job");
+    fixture.release(client, job, 0, 0);
+    fixture.at(660).tick();
+    assert_eq!(fixture.message(job).failures, 0);
 }
 
 #[test]

@@ -82,6 +82,23 @@ fn the_last_failure_outlasts_its_message_from_level_4() {
 }
 
 #[test]
+fn a_bury_is_the_last_failure() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", two_retries());
+    fixture.put(client, "q");
+    let job = fixture.try_reserve(client, &["q"]).expect("a job");
+    fixture.request(
+        client,
+        Command::Bury {
+            job,
+            priority: Priority(0),
+        },
+    );
+    let failure = fixture.machine.last_failure(&name("q"));
+    assert_eq!(failure.map(|failure| failure.job), Some(job));
+}
+
+#[test]
 fn a_loss_stays_recent_until_a_later_success_or_for_an_hour() {
     let dropped = |fixture: &Fixture, minute: u64| {
         let activity = fixture

@@ -25,6 +25,7 @@ impl Machine {
         let error = match outcome {
             _ if !self.at_level_4() => return,
             AttemptOutcome::Failed | AttemptOutcome::Rejected => error,
+            AttemptOutcome::Buried => "the worker buried the job",
             // A webhook releases its message with an error during an outage of the receiver.
             AttemptOutcome::Released if !error.is_empty() => error,
             AttemptOutcome::TimedOut => TIMED_OUT,
@@ -44,7 +45,7 @@ impl Machine {
             job,
             at,
             error: error.unwrap_or_default().to_owned(),
-            is_rejection: outcome == AttemptOutcome::Rejected,
+            is_rejection: matches!(outcome, AttemptOutcome::Rejected | AttemptOutcome::Buried),
             done,
             streak: previous.map_or(1, |failure| failure.streak.saturating_add(1)),
         }));

@@ -30,7 +30,7 @@ const NEW_CONSUMER_BYTES: u64 = CONSUMER_BYTES + 2 * SMALL_CHANGE_BYTES;
 pub(crate) enum MemoryPurpose {
     /// New jobs, messages, queues and most documents. These get no headroom.
     Growth,
-    /// Statistics and worker details. These may exceed the limit by 1/32.
+    /// Statistics, worker details, and the failures of converted jobs. These may exceed the limit by 1/32.
     Statistics,
     /// State that workers need to drain queues, and small changes. These may exceed the limit by 1/16.
     Delivery,
@@ -148,9 +148,10 @@ impl Machine {
         }
     }
 
-    /// Returns whether a converted job cannot get attributes now, because memory is full.
-    pub(super) fn lacks_failure_memory(&self, job: JobId) -> bool {
-        !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Growth)
+    /// Returns whether a converted job cannot get attributes now, because memory is full. It may use headroom, so that a
+    /// queue whose jobs all fail can still exhaust their retries and free memory.
+    pub(crate) fn lacks_failure_memory(&self, job: JobId) -> bool {
+        !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Statistics)
     }
 
     /// Computes the memory total from scratch, after loading.
