@@ -55,6 +55,11 @@ pub(crate) fn is_from_page(headers: &HeaderMap) -> bool {
         || header_text(headers, "sec-fetch-site").is_some_and(|site| site != "none")
 }
 
+/// Whether the client is a web browser. A page cannot change `User-Agent` without a CORS preflight, which is refused.
+pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
+    header_text(headers, "user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"))
+}
+
 /// Returns the name in `Host`, unless it is an IP address, `localhost` or in `allowed`. With DNS rebinding, a page's
 /// own host name resolves to this port, so its requests look same-origin.
 pub(crate) fn disallowed_host(headers: &HeaderMap, allowed: &[String]) -> Option<String> {

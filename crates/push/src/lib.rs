@@ -31,7 +31,7 @@ pub use schedule::{
     DeliveryTotals, LastRun, MessageTemplate, MissedRunPolicy, OWN_QUEUE_PREFIX, Schedule, Timing,
     TimingError,
 };
-pub use sqs_annotations::SqsAnnotations;
+pub use sqs_annotations::{SqsAnnotations, SqsEncryption};
 pub use webhook::{
     Headers, Secret, Transport, UrlPolicy, UrlPolicyError, url_origin, url_without_credentials,
 };

@@ -29,6 +29,23 @@ pub struct SqsAnnotations {
     pub dead_letter_arn: Option<String>,
     /// The SQS attribute `RedriveAllowPolicy`, with its ARNs as the client spelled them.
     pub allow_policy: Option<String>,
+    /// The encryption that a client has asked for. Only the operator's encrypted volumes provide it.
+    pub encryption: SqsEncryption,
+}
+
+/// The SQS attributes for server-side encryption. The field names are a stored format.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SqsEncryption {
+    /// The SQS attribute `SqsManagedSseEnabled`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub managed: bool,
+    /// The SQS attribute `KmsMasterKeyId`. The key is never used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kms_key: Option<String>,
+    /// The SQS attribute `KmsDataKeyReusePeriodSeconds`, unless it has its default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_reuse_s: Option<u32>,
 }
 
 impl SqsAnnotations {

@@ -354,13 +354,25 @@ impl LocalQueues {
         self.require_applied_level_3(feature)
     }
 
+    /// As [`Self::require_level_3`], for feature level 4.
+    pub async fn require_level_4(&self, feature: &str) -> Result<(), Problem> {
+        if !self.at_level(trellis_queue::LEVEL_4) {
+            self.catch_up_shared().await?;
+        }
+        self.require_applied_level(trellis_queue::LEVEL_4, feature)
+    }
+
     /// As [`Self::require_level_3`], for a caller that has already caught up with the leader.
     pub(crate) fn require_applied_level_3(&self, feature: &str) -> Result<(), Problem> {
-        if self.at_level_3() {
+        self.require_applied_level(trellis_queue::LEVEL_3, feature)
+    }
+
+    fn require_applied_level(&self, level: u32, feature: &str) -> Result<(), Problem> {
+        if self.at_level(level) {
             return Ok(());
         }
         let detail = format!(
-            "{feature} requires feature level 3: upgrade all nodes and run `trellis upgrade finish`"
+            "{feature} requires feature level {level}: upgrade all nodes and run `trellis upgrade finish`"
         );
         Err(Problem::new(Code::UpgradeUnfinished, detail))
     }

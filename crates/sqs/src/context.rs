@@ -19,6 +19,8 @@ pub(crate) struct Context<'a> {
     pub(crate) caller: &'a Caller,
     pub(crate) action: Action,
     pub(crate) endpoint: Endpoint,
+    /// The setting `sqs_encrypted_volumes` of this node. It is not forwarded, because each group has its own volumes.
+    pub(crate) encrypted_volumes: bool,
     /// The `X-Amzn-Trace-Id` header.
     pub(crate) trace: Option<String>,
 }
@@ -49,6 +51,7 @@ impl<'a> Context<'a> {
         local: &'a LocalQueues,
         caller: &'a Caller,
         raw: &RawRequest,
+        encrypted_volumes: bool,
     ) -> Option<Self> {
         let ForwardedQuery { endpoint, trace } = serde_urlencoded::from_str(raw.query()).ok()?;
         let action = Action::parse(raw.path().strip_prefix(FORWARDED_PREFIX)?)?;
@@ -57,6 +60,7 @@ impl<'a> Context<'a> {
             caller,
             action,
             endpoint,
+            encrypted_volumes,
             trace,
         })
     }

@@ -11,6 +11,7 @@ use crate::{
     action::Action,
     context::Context,
     error::{Error, Kind, Result},
+    identity,
     json::{self, Empty},
     messages::{receive, send, settle},
     moves, queues, response,
@@ -24,10 +25,7 @@ pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
     };
     let kind = match cx.action {
         Action::ReceiveMessage => RequestKind::Pull,
-        Action::DeleteMessage
-        | Action::DeleteMessageBatch
-        | Action::ChangeMessageVisibility
-        | Action::ChangeMessageVisibilityBatch => RequestKind::Settle,
+        action if action.is_settlement() => RequestKind::Settle,
         _ => RequestKind::Other,
     };
     let raw = &RawRequest {
@@ -57,7 +55,7 @@ pub(crate) fn queue_of(cx: &Context<'_>, body: &[u8]) -> Option<TubeName> {
     }
     let subject: Subject = serde_json::from_slice(body).ok()?;
     match cx.action {
-        Action::ListQueues => None,
+        Action::ListQueues | Action::GetCallerIdentity => None,
         Action::CreateQueue | Action::GetQueueUrl => {
             cx.endpoint.queue(None, &subject.queue_name?).ok()
         }
@@ -109,6 +107,7 @@ fn start<'a>(cx: &'a Context<'a>, body: &'a [u8]) -> BoxFuture<'a, Result<RawRes
         StartMessageMoveTask => moves::actions::start,
         ListMessageMoveTasks => moves::actions::list,
         CancelMessageMoveTask => moves::actions::cancel,
+        GetCallerIdentity => identity::of_caller,
     }
 }
 

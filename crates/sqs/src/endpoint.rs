@@ -13,7 +13,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 /// The length limit of an ARN. It is needed because ARNs are stored as the client spelled them.
 const ARN_BYTES_MAX: usize = 1_024;
 
-/// The settings from which queue URLs and ARNs are built.
+/// The server settings for SQS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SqsSettings {
     /// The base of queue URLs. If it is `None`, the scheme and host of each request are used.
@@ -22,6 +22,8 @@ pub struct SqsSettings {
     pub region: String,
     /// The account in URLs and ARNs.
     pub account: String,
+    /// Whether the operator has declared that the data is on encrypted volumes.
+    pub encrypted_volumes: bool,
 }
 
 impl Default for SqsSettings {
@@ -30,6 +32,7 @@ impl Default for SqsSettings {
             url: None,
             region: "us-east-1".to_owned(),
             account: "000000000000".to_owned(),
+            encrypted_volumes: false,
         }
     }
 }
@@ -56,11 +59,16 @@ impl Endpoint {
         format!("arn:aws:sqs:{}:{}:{queue}", self.region, self.account)
     }
 
-    /// Extracts the queue from a URL on any host, or from a bare name.
+    /// Extracts the queue from a URL on any host, or from a bare name. The path is `/ACCOUNT/NAME`, `/NAME`, or
+    /// `/queue/NAME` as in ElasticMQ.
     pub(crate) fn parse_url(&self, url: &str) -> Result<TubeName> {
-        let mut segments = url.trim_end_matches('/').rsplit('/');
+        let path = match url.split_once("://") {
+            Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
+            None => url,
+        };
+        let mut segments = path.trim_matches('/').rsplit('/');
         let name = percent_decode_str(segments.next().unwrap_or_default()).decode_utf8_lossy();
-        self.queue(segments.next(), &name)
+        self.queue(segments.next().filter(|account| *account != "queue"), &name)
     }
 
     /// Extracts the queue from an ARN with any partition and region.

@@ -1,6 +1,6 @@
 //! Errors, with the types and codes that SQS clients expect.
 
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderName, HeaderValue, StatusCode};
 use serde_json::json;
 use trellis_api::{Code, Problem, RawResponse};
 use trellis_service::PermissionError;
@@ -55,7 +55,9 @@ kinds! {
     InvalidClientTokenId 403,
     InvalidMessageContents 400,
     InvalidParameterValueException 400 = "InvalidParameterValue",
+    MalformedQueryString 400,
     MessageNotInflight 400 = legacy,
+    MissingAction 400,
     MissingAuthenticationToken 403,
     MissingRequiredParameterException 400 = "MissingParameter",
     QueueDeletedRecently 400 = legacy,
@@ -178,20 +180,6 @@ pub(crate) fn code_of(response: &RawResponse) -> Option<&str> {
         .ok()?
         .split(';')
         .next()
-}
-
-/// Clients of the Query protocol can parse only XML.
-pub(crate) fn query_protocol_refusal() -> RawResponse {
-    let mut response = Kind::UnsupportedOperation.error("").render();
-    *response.body_mut() = "<?xml version=\"1.0\"?><ErrorResponse xmlns=\"http://queue.amazonaws.com/doc/2012-11-05/\"><Error>\
-        <Type>Sender</Type><Code>AWS.SimpleQueueService.UnsupportedOperation</Code><Message>Trellis supports only the JSON \
-        protocol of SQS, not the Query protocol, GET requests or presigned URLs: use an AWS SDK from November 2023 or \
-        later</Message></Error></ErrorResponse>"
-        .into();
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/xml"));
-    response
 }
 
 impl From<Problem> for Error {

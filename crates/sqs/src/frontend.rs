@@ -1,4 +1,5 @@
-//! The path of a client's request: authenticate it before its body is read, verify its signature, then execute it.
+//! The path of a client's request: authenticate it before its body is read, verify its signature and decode it, then
+//! execute it.
 
 use std::{net::SocketAddr, time::SystemTime};
 
@@ -9,13 +10,13 @@ use trellis_api::{Code, Problem, RawResponse};
 use trellis_service::{Authenticator, Caller, QueueService, VERIFY_INTERVAL};
 
 use crate::{
-    action::{Action, TARGET_HEADER},
+    action::{Action, SEND_REQUEST_BYTES_MAX, TARGET_HEADER},
     context::Context,
     dispatch,
     endpoint::{Endpoint, SqsSettings},
-    error::{Error, Kind, Result, code_of, query_protocol_refusal},
+    error::{Error, Kind, Result, code_of},
     messages::{content::is_trace_header, receive},
-    metrics,
+    metrics, query,
     signature::Authorization,
 };
 
@@ -32,10 +33,84 @@ pub struct Frontend {
 pub struct AdmittedRequest {
     /// The client. The request's signature has not been verified yet.
     pub caller: Caller,
-    /// The requested action.
-    pub action: Action,
+    /// The action of a JSON request. That of a Query request can be in its body.
+    action: Option<Action>,
+    arrived: SystemTime,
     /// The secret and the time of the signature; `None` if the port trusts the client.
     signing: Option<(String, SystemTime)>,
+}
+
+impl AdmittedRequest {
+    /// The size limit of the body.
+    pub fn request_bytes_max(&self) -> usize {
+        self.action
+            .map_or(SEND_REQUEST_BYTES_MAX, Action::request_bytes_max)
+    }
+
+    /// Verifies the signature, and decodes the request. The caller must pass an error response to [`Frontend::finish`],
+    /// with the value that this leaves in `action`.
+    pub fn decode(
+        &self,
+        request: &Parts,
+        body: Bytes,
+        action: &mut Option<Action>,
+    ) -> Result<Call, Box<RawResponse>> {
+        *action = self.action;
+        let decoded = self.verify_and_decode(request, body, action);
+        decoded.map_err(|error| Box::new(error.into_internal_response()))
+    }
+
+    fn verify_and_decode(
+        &self,
+        request: &Parts,
+        body: Bytes,
+        known_action: &mut Option<Action>,
+    ) -> Result<Call> {
+        let log_refusal = |error: &Error| self.caller.log_refusal(error.code());
+        let mut authorization = None;
+        if let Some((secret, date)) = &self.signing {
+            let parsed = authorization.insert(Authorization::parse(request)?);
+            parsed
+                .verify(request, &body, secret, *date)
+                .inspect_err(log_refusal)?;
+        }
+        let call = match self.action {
+            Some(action) => Call {
+                action,
+                json: body,
+                _form: None,
+            },
+            None => {
+                let url = request.uri.query().unwrap_or_default().as_bytes();
+                let parameters = query::form::parse(&[url, &body])?;
+                let action = *known_action.insert(query::request::action(&parameters)?);
+                if body.len() > action.request_bytes_max() {
+                    return Err(Problem::request_exceeds(action.request_bytes_max()).into());
+                }
+                let json = query::request::to_json(action, request.uri.path(), parameters)?;
+                Call {
+                    action,
+                    json: json.to_string().into(),
+                    _form: Some(body),
+                }
+            }
+        };
+        if let Some(authorization) = authorization {
+            authorization
+                .check_service(call.action)
+                .inspect_err(log_refusal)?;
+        }
+        Ok(call)
+    }
+}
+
+/// A request of either protocol whose signature has been verified.
+pub struct Call {
+    /// The requested action.
+    pub action: Action,
+    json: Bytes,
+    /// The body of a Query request, whose memory permit also stands for `json`.
+    _form: Option<Bytes>,
 }
 
 impl Frontend {
@@ -54,35 +129,33 @@ impl Frontend {
         address: SocketAddr,
         request: &Parts,
     ) -> Result<AdmittedRequest, Box<RawResponse>> {
-        if request.method != Method::POST || !request.headers.contains_key(TARGET_HEADER) {
-            return Err(Box::new(query_protocol_refusal()));
-        }
-        let admitted = self.authenticate(address, &request.headers).await;
+        let admitted = self.authenticate(address, request, SystemTime::now()).await;
         admitted.map_err(|error| Box::new(error.into_internal_response()))
     }
 
     async fn authenticate(
         &self,
         address: SocketAddr,
-        headers: &HeaderMap,
+        request: &Parts,
+        arrived: SystemTime,
     ) -> Result<AdmittedRequest> {
+        let headers = &request.headers;
         let action = Action::of_headers(headers);
-        let action = action.ok_or_else(|| {
-            Kind::InvalidAction.error("X-Amz-Target does not name an action of SQS")
-        })?;
-        let authorization = Authorization::parse(headers);
-        let key_id = authorization.as_ref().ok().map(|parsed| parsed.key_id);
+        if action.is_none() && !is_query(headers) {
+            return Err(Kind::InvalidAction.error("X-Amz-Target does not name an action of SQS"));
+        }
+        if request.method != Method::POST && (request.method != Method::GET || action.is_some()) {
+            return Err(Kind::UnsupportedOperation
+                .error("the method must be POST, or GET in the Query protocol"));
+        }
+        let authorization = Authorization::parse(request);
+        let key_id = authorization.as_ref().ok().map(Authorization::key_id);
         let caller = self
             .authenticator
             .authenticate_key(address, headers, key_id)
             .await;
-        let is_settlement = matches!(
-            action,
-            Action::DeleteMessage
-                | Action::DeleteMessageBatch
-                | Action::ChangeMessageVisibility
-                | Action::ChangeMessageVisibilityBatch
-        );
+        // A Query request may be a settlement too.
+        let is_settlement = action.is_none_or(Action::is_settlement);
         if is_settlement && caller.is_err() {
             self.authenticator.report_unverified_settlement();
         }
@@ -91,56 +164,49 @@ impl Frontend {
             return Ok(AdmittedRequest {
                 caller,
                 action,
+                arrived,
                 signing: None,
             });
         }
         let signing = authorization.and_then(|authorization| {
-            let secret = caller.secret_of(authorization.key_id);
+            let secret = caller.secret_of(authorization.key_id());
             let secret = secret.map_err(|reason| {
                 Kind::InvalidClientTokenId.error(format!("invalid access key ID: {reason}"))
             })?;
-            Ok((
-                secret,
-                authorization.check_head(headers, SystemTime::now())?,
-            ))
+            Ok((secret, authorization.check_head(request, arrived)?))
         });
         let signing = signing.inspect_err(|error| caller.log_refusal(error.code()))?;
         Ok(AdmittedRequest {
             caller,
             action,
+            arrived,
             signing: Some(signing),
         })
     }
 
-    /// Verifies the signature and executes the request. The caller must pass the response to [`Self::finish`]. Dropping
-    /// the future cancels a long poll.
+    /// Executes a request. The caller must pass the response to [`Self::finish`]. Dropping the future cancels a long
+    /// poll.
     pub async fn call(
         &self,
         admitted: &AdmittedRequest,
         request: &Parts,
-        body: &Bytes,
+        call: &Call,
         is_tls: bool,
     ) -> RawResponse {
-        let called = self
-            .verify_and_execute(admitted, request, body, is_tls)
-            .await;
+        let called = self.execute(admitted, request, call, is_tls).await;
         called.unwrap_or_else(Error::into_internal_response)
     }
 
-    async fn verify_and_execute(
+    async fn execute(
         &self,
         admitted: &AdmittedRequest,
         request: &Parts,
-        body: &Bytes,
+        call: &Call,
         is_tls: bool,
     ) -> Result<RawResponse> {
-        let (caller, headers) = (&admitted.caller, &request.headers);
-        if let Some((secret, date)) = &admitted.signing {
-            let verified = Authorization::parse(headers)?.verify(request, body, secret, *date);
-            verified.inspect_err(|error| caller.log_refusal(error.code()))?;
-        }
+        let (caller, headers, body) = (&admitted.caller, &request.headers, &call.json);
         // The key may be revoked while the body arrives or the request waits.
-        let check_key = || Box::pin(self.check_unchanged(caller, headers));
+        let check_key = || Box::pin(self.check_unchanged(admitted, request));
         if caller.is_stale() {
             check_key().await?;
         }
@@ -150,8 +216,9 @@ impl Frontend {
         let cx = Context {
             local: self.service.local(),
             caller,
-            action: admitted.action,
+            action: call.action,
             endpoint: self.endpoint(headers, is_tls),
+            encrypted_volumes: self.settings.encrypted_volumes,
             trace: trace
                 .filter(|trace| is_trace_header(trace))
                 .map(str::to_owned),
@@ -195,9 +262,10 @@ impl Frontend {
         Ok(response)
     }
 
-    async fn check_unchanged(&self, caller: &Caller, headers: &HeaderMap) -> Result<()> {
+    async fn check_unchanged(&self, admitted: &AdmittedRequest, request: &Parts) -> Result<()> {
+        let caller = &admitted.caller;
         let current = self
-            .authenticate((caller.address(), 0).into(), headers)
+            .authenticate((caller.address(), 0).into(), request, admitted.arrived)
             .await?;
         match current.caller.has_same_permissions(caller) {
             true => Ok(()),
@@ -226,9 +294,14 @@ impl Frontend {
         }
     }
 
-    /// Translates a `Problem` into an SQS error, adds the request ID, and counts the request.
-    pub fn finish(request: &HeaderMap, mut response: RawResponse) -> RawResponse {
-        let action = Action::of_headers(request);
+    /// Translates a `Problem` into an SQS error, adds the request ID, counts the request, and encodes the response in the
+    /// request's protocol. `action` is `None` if the request was refused before it was decoded.
+    pub fn finish(
+        request: &HeaderMap,
+        action: Option<Action>,
+        mut response: RawResponse,
+    ) -> RawResponse {
+        let action = action.or_else(|| Action::of_headers(request));
         let content_type = response.headers().get(header::CONTENT_TYPE);
         if content_type.is_some_and(|value| value == "application/problem+json") {
             let problem =
@@ -239,11 +312,19 @@ impl Frontend {
             action.map_or("unknown", Action::name),
             code_of(&response).unwrap_or("ok"),
         );
-        if let Ok(id) = HeaderValue::try_from(format!("{:032x}", rand::random::<u128>())) {
+        let id = format!("{:032x}", rand::random::<u128>());
+        if let Ok(id) = HeaderValue::try_from(&id) {
             response.headers_mut().insert(REQUEST_ID_HEADER, id);
         }
-        response
+        match is_query(request) {
+            true => query::xml::from_json(action, &id, response),
+            false => response,
+        }
     }
+}
+
+fn is_query(headers: &HeaderMap) -> bool {
+    !headers.contains_key(TARGET_HEADER)
 }
 
 fn translate(action: Option<Action>, problem: Problem) -> Error {

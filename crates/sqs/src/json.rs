@@ -3,12 +3,13 @@
 use std::ops::RangeInclusive;
 
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
 
 use crate::error::{Kind, Result, invalid, missing};
 
 /// The maximum number of JSON values in a request, far more than a valid one has. Each parsed value takes many times
 /// its encoded size in memory.
-const VALUES_MAX: usize = 2_000;
+pub(crate) const VALUES_MAX: usize = 2_000;
 
 /// The response of an action that returns nothing.
 #[derive(Serialize)]
@@ -27,7 +28,15 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
             "the request has more than {VALUES_MAX} JSON values"
         )));
     }
-    serde_json::from_slice(body).map_err(|error| {
+    // A member that is null counts as absent. Few clients send one, so only a request that fails is parsed twice.
+    let parsed = serde_json::from_slice(body).or_else(|error| {
+        let mut request = serde_json::from_slice(body).unwrap_or_default();
+        match remove_nulls(&mut request) {
+            true => serde_json::from_value(request),
+            false => Err(error),
+        }
+    });
+    parsed.map_err(|error| {
         let text = error.to_string();
         if let Some(field) = text
             .strip_prefix("missing field `")
@@ -44,6 +53,21 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
             Kind::SerializationException.error(text)
         }
     })
+}
+
+/// Removes the null members of all objects, and returns whether there were any.
+fn remove_nulls(value: &mut Value) -> bool {
+    let remove_within = |found, value| remove_nulls(value) || found;
+    match value {
+        Value::Object(members) => {
+            let count = members.len();
+            members.retain(|_, member| !member.is_null());
+            let found = members.len() < count;
+            members.values_mut().fold(found, remove_within)
+        }
+        Value::Array(items) => items.iter_mut().fold(false, remove_within),
+        _ => false,
+    }
 }
 
 /// Estimates the number of JSON values, by counting the commas and opening brackets outside of strings.

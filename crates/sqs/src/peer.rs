@@ -14,16 +14,21 @@ use crate::{
 };
 
 /// Adds SQS to the requests that a service accepts from other groups.
-pub struct PeerService(pub QueueService);
+pub struct PeerService {
+    /// Serves all other requests.
+    pub service: QueueService,
+    /// See [`SqsSettings::encrypted_volumes`](crate::SqsSettings::encrypted_volumes).
+    pub encrypted_volumes: bool,
+}
 
 impl PeerApi for PeerService {
     fn serve_request(&self, request: ForwardedRequest) -> BoxFuture<'static, ForwardedChunk> {
         if !request.target.starts_with(FORWARDED_PREFIX) {
-            return self.0.serve_request(request);
+            return self.service.serve_request(request);
         }
-        let local = self.0.local().clone();
-        Box::pin(serve_forwarded(request, |caller, raw| async move {
-            match Context::from_forwarded(&local, &caller, &raw) {
+        let (local, encrypted_volumes) = (self.service.local().clone(), self.encrypted_volumes);
+        Box::pin(serve_forwarded(request, move |caller, raw| async move {
+            match Context::from_forwarded(&local, &caller, &raw, encrypted_volumes) {
                 Some(cx) => execute(&cx, &raw.body).await,
                 None => Problem::no_route(raw.path()).into(),
             }
@@ -36,6 +41,7 @@ impl PeerApi for PeerService {
         incoming: BoxStream<'static, WorkerUpstream>,
         outgoing: mpsc::Sender<WorkerDownstream>,
     ) -> BoxFuture<'static, ()> {
-        self.0.serve_forwarded_worker(caller, incoming, outgoing)
+        self.service
+            .serve_forwarded_worker(caller, incoming, outgoing)
     }
 }

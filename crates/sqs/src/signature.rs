@@ -1,95 +1,162 @@
 //! Verifies Signature Version 4 by signing the request again.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    borrow::Cow,
+    time::{Duration, SystemTime},
+};
 
 use aws_credential_types::Credentials;
 use aws_sigv4::{
-    http_request::{SignableBody, SignableRequest, SigningSettings, sign},
+    http_request::{SignableBody, SignableRequest, SignatureLocation, SigningSettings, sign},
     sign::v4::SigningParams,
 };
-use http::{HeaderMap, header, request::Parts};
+use http::{header, request::Parts};
 use jiff::{civil::DateTime, tz::Offset};
+use percent_encoding::percent_decode_str;
 use trellis_tls::{constant_time_eq, sha256};
 
 use crate::{
-    action::TARGET_HEADER,
+    action::{Action, TARGET_HEADER},
     error::{Error, Kind, Result},
 };
 
+const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const DATE_HEADER: &str = "x-amz-date";
+/// The parameters of a presigned URL that the signing library adds itself.
+const PRESIGNED_PARAMETERS: [&str; 6] = [
+    "X-Amz-Algorithm",
+    "X-Amz-Credential",
+    "X-Amz-Date",
+    "X-Amz-Expires",
+    "X-Amz-SignedHeaders",
+    "X-Amz-Signature",
+];
 /// The largest accepted difference between a signature's time and the clock, as on AWS. Only TLS prevents a replay
 /// within this time.
 const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
+/// The longest lifetime of a presigned URL, as on AWS.
+const LIFETIME_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-/// The `Authorization` header of a request.
+/// The signature of a request, from its `Authorization` header or its presigned URL.
 pub(crate) struct Authorization<'a> {
-    pub(crate) key_id: &'a str,
-    region: &'a str,
-    service: &'a str,
-    signed_headers: &'a str,
-    signature: &'a str,
+    /// The key ID, day, region and service, separated by slashes.
+    credential: Cow<'a, str>,
+    signed_headers: Cow<'a, str>,
+    signature: Cow<'a, str>,
+    date: Cow<'a, str>,
+    /// Set for a presigned URL.
+    lifetime: Option<Duration>,
 }
 
 impl<'a> Authorization<'a> {
-    pub(crate) fn parse(headers: &'a HeaderMap) -> Result<Self> {
-        let Some(value) = headers.get(header::AUTHORIZATION) else {
-            let message =
-                "the request is not signed; `trellis token create --sqs` creates an access key";
-            return Err(Kind::MissingAuthenticationToken.error(message));
-        };
-        value.to_str().ok().and_then(Self::parse_value).ok_or_else(|| {
-            Kind::IncompleteSignature.error("the Authorization header must have a signature of version 4 (AWS4-HMAC-SHA256)")
-        })
+    pub(crate) fn parse(request: &'a Parts) -> Result<Self> {
+        let incomplete = |message: &str| Kind::IncompleteSignature.error(message);
+        if request.headers.contains_key(header::AUTHORIZATION) {
+            Self::from_headers(request).ok_or_else(|| {
+                incomplete("the Authorization header must have a signature of version 4 (AWS4-HMAC-SHA256)")
+            })
+        } else if url_parameter(request, "X-Amz-Algorithm").is_some() {
+            Self::from_url(request).ok_or_else(|| {
+                incomplete("a presigned URL must have a signature of version 4 (AWS4-HMAC-SHA256) that expires within 7 days")
+            })
+        } else {
+            let message = "the request has no signature of version 4; `trellis token create --sqs` creates an access key";
+            Err(Kind::MissingAuthenticationToken.error(message))
+        }
     }
 
-    fn parse_value(value: &'a str) -> Option<Self> {
-        let fields = value.strip_prefix("AWS4-HMAC-SHA256 ")?;
+    fn from_headers(request: &'a Parts) -> Option<Self> {
+        let text = |name: &str| request.headers.get(name)?.to_str().ok();
+        let fields = text("authorization")?.strip_prefix(ALGORITHM)?;
         let field = |name: &str| {
             fields
                 .split(',')
                 .find_map(|field| field.trim().strip_prefix(name))
+                .map(Cow::from)
         };
-        let mut scope = field("Credential=")?.split('/');
         Some(Self {
-            key_id: scope.next()?,
-            region: scope.nth(1)?,
-            service: scope.next()?,
+            credential: field("Credential=")?,
             signed_headers: field("SignedHeaders=")?,
             signature: field("Signature=")?,
+            date: text(DATE_HEADER).unwrap_or_default().into(),
+            lifetime: None,
         })
     }
 
-    /// Checks the parts that do not depend on the body, and returns the time of the signature.
-    pub(crate) fn check_head(&self, headers: &HeaderMap, now: SystemTime) -> Result<SystemTime> {
-        for name in ["host", DATE_HEADER, TARGET_HEADER.as_str()] {
-            if !self.signs(name) {
-                return Err(Kind::IncompleteSignature
-                    .error(format!("the signature must cover the header {name}")));
-            }
-        }
-        if self.service != "sqs" {
-            return Err(mismatch("the signature must be for the service sqs"));
+    fn from_url(request: &'a Parts) -> Option<Self> {
+        let [
+            algorithm,
+            credential,
+            date,
+            expires,
+            signed_headers,
+            signature,
+        ] = PRESIGNED_PARAMETERS.map(|name| url_parameter(request, name));
+        let lifetime = Duration::from_secs(expires?.parse().ok()?);
+        (algorithm? == ALGORITHM && lifetime <= LIFETIME_MAX).then_some(Self {
+            credential: credential?,
+            signed_headers: signed_headers?,
+            signature: signature?,
+            date: date?,
+            lifetime: Some(lifetime),
+        })
+    }
+
+    pub(crate) fn key_id(&self) -> &str {
+        self.credential_part(0)
+    }
+
+    fn credential_part(&self, index: usize) -> &str {
+        self.credential.split('/').nth(index).unwrap_or_default()
+    }
+
+    /// Checks the parts that do not depend on the body, for a request that arrived at `now`. Returns the time of the
+    /// signature.
+    pub(crate) fn check_head(&self, request: &Parts, now: SystemTime) -> Result<SystemTime> {
+        let required = [
+            Some("host"),
+            self.lifetime.is_none().then_some(DATE_HEADER),
+            request
+                .headers
+                .contains_key(TARGET_HEADER)
+                .then_some("x-amz-target"),
+        ];
+        if let Some(name) = required
+            .into_iter()
+            .flatten()
+            .find(|name| !self.signs(name))
+        {
+            return Err(Kind::IncompleteSignature
+                .error(format!("the signature must cover the header {name}")));
         }
         let parse = |text: &str| {
             let time = DateTime::strptime("%Y%m%dT%H%M%SZ", text).ok()?;
             SystemTime::try_from(Offset::UTC.to_timestamp(time).ok()?).ok()
         };
-        let date = headers
-            .get(DATE_HEADER)
-            .and_then(|value| parse(value.to_str().ok()?));
-        let date = date.ok_or_else(|| {
+        let date = parse(&self.date).ok_or_else(|| {
             Kind::IncompleteSignature.error("X-Amz-Date must have the form 20300131T120000Z")
         })?;
-        match now
-            .duration_since(date)
-            .unwrap_or_else(|ahead| ahead.duration())
-            <= SKEW_MAX
-        {
-            true => Ok(date),
-            // SDKs recognize the words "Signature expired", and correct their clock offset.
-            false => Err(mismatch(
+        // SDKs recognize the words "Signature expired", and correct their clock offset.
+        match (now.duration_since(date), self.lifetime) {
+            (Ok(age), Some(lifetime)) if age > lifetime => Err(mismatch(
+                "Signature expired: the presigned URL is older than X-Amz-Expires",
+            )),
+            (Ok(_), Some(_)) => Ok(date),
+            (Ok(age), None) if age <= SKEW_MAX => Ok(date),
+            (Err(ahead), _) if ahead.duration() <= SKEW_MAX => Ok(date),
+            _ => Err(mismatch(
                 "Signature expired: X-Amz-Date differs from the server's clock by more than 15 minutes",
             )),
+        }
+    }
+
+    pub(crate) fn check_service(&self, action: Action) -> Result<()> {
+        match self.credential_part(3) == action.service() {
+            true => Ok(()),
+            false => Err(mismatch(&format!(
+                "the signature must be for the service {}",
+                action.service()
+            ))),
         }
     }
 
@@ -101,10 +168,11 @@ impl<'a> Authorization<'a> {
         date: SystemTime,
     ) -> Result<()> {
         let decode = |text: &str| <[u8; 32] as hex::FromHex>::from_hex(text).ok();
-        let expected = self
-            .sign(request, body, secret, date)
+        // At trace level, the library would log the key ID and the parameters of the URL.
+        let sign = || self.sign(request, body, secret, date);
+        let expected = tracing::dispatcher::with_default(&tracing::Dispatch::none(), sign)
             .and_then(|text| decode(&text));
-        match expected.zip(decode(self.signature)) {
+        match expected.zip(decode(&self.signature)) {
             Some((expected, found)) if constant_time_eq(&expected, &found) => Ok(()),
             _ => Err(mismatch(
                 "the signature does not match: check the secret access key, and that no proxy changes the path or the Host header",
@@ -120,14 +188,23 @@ impl<'a> Authorization<'a> {
         // The signing library takes the host from the URI if the header is absent, and panics if the URI has none
         // either.
         request.headers.get(header::HOST)?;
-        // The key ID is left empty. The library logs it at trace level, and it is not part of what is signed.
-        let identity = Credentials::new("", secret, None, None, "trellis").into();
+        let identity = Credentials::new(self.key_id(), secret, None, None, "trellis").into();
         let mut settings = SigningSettings::default();
         settings.excluded_headers = None;
+        let mut target = Cow::from(request.uri.path_and_query()?.as_str());
+        if self.lifetime.is_some() {
+            (settings.signature_location, settings.expires_in) =
+                (SignatureLocation::QueryParams, self.lifetime);
+            let is_own = |pair: &&str| {
+                !PRESIGNED_PARAMETERS.contains(&pair.split('=').next().unwrap_or_default())
+            };
+            let own: Vec<_> = request.uri.query()?.split('&').filter(is_own).collect();
+            target = format!("{}?{}", request.uri.path(), own.join("&")).into();
+        }
         let params = SigningParams::builder()
             .identity(&identity)
-            .region(self.region)
-            .name("sqs");
+            .region(self.credential_part(2))
+            .name(self.credential_part(3));
         let params = params.time(date).settings(settings).build().ok()?.into();
         let signed = request
             .headers
@@ -138,12 +215,18 @@ impl<'a> Authorization<'a> {
         });
         let signable = SignableRequest::new(
             request.method.as_str(),
-            request.uri.path_and_query()?.as_str(),
+            target,
             signed.collect::<Option<Vec<_>>>()?.into_iter(),
             SignableBody::Precomputed(hex::encode(sha256(body))),
         );
         Some(sign(signable.ok()?, &params).ok()?.into_parts().1)
     }
+}
+
+fn url_parameter<'a>(request: &'a Parts, name: &str) -> Option<Cow<'a, str>> {
+    let mut pairs = request.uri.query()?.split('&');
+    let value = pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+    percent_decode_str(value).decode_utf8().ok()
 }
 
 fn mismatch(message: &str) -> Error {

@@ -83,6 +83,9 @@ pub(crate) struct Config {
     pub sqs_region: String,
     /// The 12-digit account in SQS queue URLs and ARNs. Must be the same on all nodes.
     pub sqs_account: String,
+    /// Set this only if the data directories and backups are on encrypted volumes. SQS queues then accept and report the
+    /// attributes for server-side encryption. Trellis itself encrypts no stored data. Must be the same on all nodes.
+    pub sqs_encrypted_volumes: bool,
     /// Price per million queue operations for `GET /v1/usage`, such as `"0.40"`. Empty: no prices are reported.
     pub price_per_million: String,
     /// TLS on the HTTP API: `off`, `both` (TLS and plaintext) or `required`.
@@ -195,6 +198,7 @@ impl Default for Config {
             api_url: String::new(),
             sqs_region: trellis_sqs::SqsSettings::default().region,
             sqs_account: trellis_sqs::SqsSettings::default().account,
+            sqs_encrypted_volumes: false,
             price_per_million: String::new(),
             api_tls: "off".to_owned(),
             api_tls_dir: PathBuf::new(),

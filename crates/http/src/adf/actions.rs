@@ -205,6 +205,7 @@ pub(super) async fn settle(
     let command = SettleCommand {
         tube: queue.clone(),
         items: dispositions.into_iter().map(to_settlement).collect(),
+        receipt_handles: false,
     };
     let settled = local.execute(command).await?;
     let is_settled =

@@ -3,14 +3,14 @@
 use axum::{
     body::Body,
     extract::{ConnectInfo, Request},
-    http::request::Parts,
+    http::{Method, request::Parts},
     response::Response,
 };
-use trellis_api::{Problem, RawResponse};
-use trellis_sqs::{AdmittedRequest, Frontend};
+use trellis_api::{Code, Problem, RawResponse};
+use trellis_sqs::{Action, AdmittedRequest, Frontend};
 
 use super::admission::{Admission, close_if_unread};
-use crate::listener::Connection;
+use crate::{browser, listener::Connection};
 
 pub(super) fn is_request(request: &Request) -> bool {
     trellis_sqs::is_request(request.method(), request.uri(), request.headers())
@@ -22,19 +22,23 @@ pub(super) async fn serve(
     request: Request,
 ) -> Response {
     let (parts, body) = request.into_parts();
-    let finish = |response| Frontend::finish(&parts.headers, response).map(Body::from);
-    match call(admission, frontend, &parts, body).await {
+    let mut action = None;
+    let result = call(admission, frontend, &parts, body, &mut action).await;
+    let finish = |response| Frontend::finish(&parts.headers, action, response).map(Body::from);
+    match result {
         Ok(response) => finish(response),
         Err(refusal) => close_if_unread(finish(*refusal), &parts.headers),
     }
 }
 
 /// Authenticates and executes an SQS request. `Err` is a refusal for which the body may not have been read completely.
+/// Sets `action` once the request is decoded.
 async fn call(
     admission: &Admission,
     frontend: &Frontend,
     parts: &Parts,
     body: Body,
+    action: &mut Option<Action>,
 ) -> Result<RawResponse, Box<RawResponse>> {
     let refuse = |problem: Problem| Box::new(RawResponse::from(problem));
     let Some(ConnectInfo(client)) = parts.extensions.get::<ConnectInfo<Connection>>() else {
@@ -44,14 +48,22 @@ async fn call(
     admitted.caller = admission
         .check_caller(admitted.caller, client, &parts.headers)
         .map_err(refuse)?;
-    let (caller, action) = (&admitted.caller, admitted.action);
+    let caller = &admitted.caller;
+    // A link or an image can send a GET request without any header that names its page.
+    if parts.method == Method::GET && !caller.has_token() && browser::is_browser(&parts.headers) {
+        let detail = "browsers cannot send SQS requests with GET to a port that requires no token";
+        return Err(refuse(Problem::new(Code::NotAllowed, detail)));
+    }
     let body = admission
-        .read_body_up_to(action.request_bytes_max(), caller, &parts.headers, body)
+        .read_body_up_to(admitted.request_bytes_max(), caller, &parts.headers, body)
         .await;
-    let body = body.map_err(refuse)?;
+    let call = match admitted.decode(parts, body.map_err(refuse)?, action) {
+        Ok(call) => call,
+        Err(refusal) => return Ok(*refusal),
+    };
     // The future is created late and boxed, so that a request that is waiting for a budget does not yet use its memory.
-    let execute = || Box::pin(frontend.call(&admitted, parts, &body, client.is_tls()));
-    Ok(match action.is_read() {
+    let execute = || Box::pin(frontend.call(&admitted, parts, &call, client.is_tls()));
+    Ok(match call.action.is_read() {
         true => {
             admission
                 .read_budget()

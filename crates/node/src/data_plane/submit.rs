@@ -171,6 +171,7 @@ impl Drop for CancelGuard {
                 let settle = SettleCommand {
                     tube: queue.clone(),
                     items,
+                    receipt_handles: false,
                 };
                 // If the release fails, the messages return when their leases expire. The incident keeps that from
                 // counting as a failed delivery.

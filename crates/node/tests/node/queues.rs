@@ -122,6 +122,7 @@ async fn settle_message(
     let settle = SettleCommand {
         tube: tube("mail"),
         items: vec![item],
+        receipt_handles: false,
     };
     match data_plane.submit(Command::Settle(Box::new(settle))).await {
         Ok(SessionReply::Managed(reply)) => match *reply {

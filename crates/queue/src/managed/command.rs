@@ -188,13 +188,15 @@ pub struct PullCommand {
     pub worker: Option<Arc<WorkerInfo>>,
 }
 
-/// Reports the outcome of deliveries. Any session can settle a message, but only with its latest attempt number.
+/// Reports the outcome of deliveries. Any session can settle a message, but normally only with its latest attempt number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettleCommand {
     /// The queue that delivered the messages. Its dead letters in other queues can be acknowledged too.
     pub tube: TubeName,
     /// The settlements are applied in order.
     pub items: Vec<Settlement>,
+    /// Whether the attempt numbers come from SQS receipt handles, which from feature level 4 outlast their delivery.
+    pub receipt_handles: bool,
 }
 
 /// The outcome that a worker reports for one delivery.

@@ -24,7 +24,7 @@ pub use row::{
     Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo, DeadLetterReason,
     DedupItem, DedupMode, DedupRecord, DedupRow, Document, DocumentId, DocumentKind, DocumentRow,
     FailureRecord, MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow, Resolution,
-    TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
+    SqsRedeliveries, TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
 };
 pub use view::{
     DeadLetterCounts, DeliveryBlocker, KeyView, ManagedView, MessageView, QueueActivity, QueueView,

@@ -306,6 +306,17 @@ pub struct Attributes {
     pub dead_letter: Option<DeadLetterInfo>,
     /// When the delivery that caused the first failure began. 0 if none has failed, and below feature level 3.
     pub first_delivered: Timestamp,
+    /// Set once an SQS client has received the message again, from feature level 4.
+    pub sqs_redeliveries: Option<SqsRedeliveries>,
+}
+
+/// The latest consecutive attempts that one queue delivered over SQS. A message's first attempt is never recorded, so
+/// that it needs no attributes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SqsRedeliveries {
+    pub tube: TubeId,
+    pub first: u32,
+    pub last: u32,
 }
 
 /// When a message entered its current queue.

@@ -17,6 +17,8 @@ pub struct QueueView {
     /// The number of ready messages, including those that a limit, their key or a pause blocks.
     pub ready: u64,
     pub delayed: u64,
+    /// The number of delayed messages that have been delivered before.
+    pub delayed_retries: u64,
     pub in_flight: u64,
     pub buried: u64,
     /// The total size of all bodies.

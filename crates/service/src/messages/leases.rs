@@ -81,6 +81,23 @@ pub async fn settle(
     queue: &TubeName,
     outcomes: Vec<(LeaseId, Disposition)>,
 ) -> Result<Vec<SettleOutcome>, Problem> {
+    local.execute(settle_command(queue, outcomes)).await
+}
+
+/// Like [`settle`], with the rules of SQS for deliveries that have ended.
+pub async fn settle_receipt_handles(
+    local: &LocalQueues,
+    queue: &TubeName,
+    outcomes: Vec<(LeaseId, Disposition)>,
+) -> Result<Vec<SettleOutcome>, Problem> {
+    let command = SettleCommand {
+        receipt_handles: true,
+        ..settle_command(queue, outcomes)
+    };
+    local.execute(command).await
+}
+
+fn settle_command(queue: &TubeName, outcomes: Vec<(LeaseId, Disposition)>) -> SettleCommand {
     let items = outcomes
         .into_iter()
         .map(|(LeaseId { job, attempt }, disposition)| Settlement {
@@ -90,12 +107,11 @@ pub async fn settle(
             response: None,
         })
         .collect();
-    local
-        .execute(SettleCommand {
-            tube: queue.clone(),
-            items,
-        })
-        .await
+    SettleCommand {
+        tube: queue.clone(),
+        items,
+        receipt_handles: false,
+    }
 }
 
 /// Returns messages to their queue without counting a failure. If the command fails, they return when their lease or

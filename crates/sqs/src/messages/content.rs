@@ -105,14 +105,16 @@ impl AttributeValue {
 }
 
 /// Whether a text has only the characters that XML 1.0 allows, as SQS requires.
-pub(super) fn is_text(text: &str) -> bool {
+pub(crate) fn is_text(text: &str) -> bool {
     // The fast path avoids decoding most bodies. In UTF-8, the only excluded characters outside of ASCII (U+FFFE and
     // U+FFFF) start with 0xEF.
     text.bytes().fold(true, |is_plain, byte| {
         is_plain & (byte >= b' ') & (byte != 0xEF)
-    }) || text
-        .chars()
-        .all(|character| matches!(character, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..))
+    }) || text.chars().all(is_xml_character)
+}
+
+pub(crate) fn is_xml_character(character: char) -> bool {
+    matches!(character, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..)
 }
 
 fn is_number(text: &str) -> bool {
@@ -138,7 +140,8 @@ pub(super) fn check_attributes(values: BTreeMap<String, AttributeValue>) -> Resu
         )));
     }
     let check = |(name, value): (String, AttributeValue)| {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        let is_allowed =
+            |character: char| character.is_alphanumeric() || matches!(character, '-' | '_');
         let is_reserved = |(prefix, _): (&str, &str)| {
             ["aws", "amazon"]
                 .iter()
@@ -147,11 +150,11 @@ pub(super) fn check_attributes(values: BTreeMap<String, AttributeValue>) -> Resu
         let is_valid = name.len() <= NAME_BYTES_MAX
             && name
                 .split('.')
-                .all(|part| !part.is_empty() && part.bytes().all(is_allowed))
+                .all(|part| !part.is_empty() && part.chars().all(is_allowed))
             && !name.split_once('.').is_some_and(is_reserved);
         if !is_valid {
             return Err(invalid(format!(
-                "a message attribute's name has up to {NAME_BYTES_MAX} letters, digits, hyphens, underscores and single inner \
+                "a message attribute's name has up to {NAME_BYTES_MAX} bytes of letters, digits, hyphens, underscores and single inner \
                  periods, and does not start with \"AWS.\" or \"Amazon.\"; found {name:?}"
             )));
         }

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     context::Context,
-    error::{Result, invalid},
+    error::Result,
     json::within,
     queues::{
         lookup,
@@ -120,12 +120,10 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
     let queue = lookup::settings(cx.local, &name).await?;
     check_consumer(cx.local, &name, ConsumerKind::Pull).await?;
     let visibility = visibility.unwrap_or(queue.visibility_s());
-    let attempt_id = request.receive_request_attempt_id;
-    if attempt_id.is_some() && !queue.is_fifo() {
-        return Err(invalid(
-            "ReceiveRequestAttemptId applies only to FIFO queues",
-        ));
-    }
+    // Some frameworks send the ID to every queue, and AWS ignores it for a standard one.
+    let attempt_id = request
+        .receive_request_attempt_id
+        .filter(|_| queue.is_fifo());
     let pull = PullCommand {
         tube: name,
         messages_max: max.unwrap_or(1),

@@ -101,6 +101,12 @@ pub(crate) async fn send_batch(
         )));
     }
     let queue = lookup::settings(cx.local, &name).await?;
+    // AWS reports this with another code than for a single message.
+    if queue.is_fifo() && entries.iter().any(|entry| entry.message_group_id.is_none()) {
+        return Err(invalid(
+            "each entry for a FIFO queue must contain the parameter MessageGroupId",
+        ));
+    }
     Ok(BatchResult::new(ids, send_all(cx, &queue, entries).await?))
 }
 

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use trellis_api::{Problem, fields::LeaseId, tokens::Access};
 use trellis_queue::managed::{Disposition, SettleOutcome};
-use trellis_service::settle;
+use trellis_service::settle_receipt_handles;
 use trellis_types::Seconds;
 
 use super::{
@@ -149,7 +149,7 @@ async fn settle_all(
     let valid: Vec<_> = parsed.iter().flatten().cloned().collect();
     let mut outcomes = match valid.is_empty() {
         true => Vec::new(),
-        false => settle(cx.local, &name, valid).await?,
+        false => settle_receipt_handles(cx.local, &name, valid).await?,
     }
     .into_iter();
     let mut complete = |(lease, disposition): (LeaseId, Disposition)| {
@@ -172,9 +172,9 @@ fn settlement_result(
 ) -> Result<Empty> {
     let has_expired = outcome == SettleOutcome::Stale(lease.attempt);
     match (disposition, outcome) {
-        // As on AWS, a delete succeeds even if its handle is outdated. It has no effect if the message has been
-        // delivered again since.
-        (Disposition::Ack, _) | (_, SettleOutcome::Applied) => Ok(Empty {}),
+        // As on AWS, a delete succeeds even if it has no effect.
+        (Disposition::Ack, _) | (_, SettleOutcome::Applied | SettleOutcome::Late) => Ok(Empty {}),
+        // Only below feature level 4 is a visibility change stale.
         (Disposition::Fail { .. }, _) if has_expired => Ok(Empty {}),
         _ if has_expired => Err(Kind::MessageNotInflight
             .error("the visibility timeout of the message has already expired")),

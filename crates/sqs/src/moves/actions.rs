@@ -118,9 +118,7 @@ pub(crate) async fn start(cx: &Context<'_>, request: StartTask) -> Result<TaskHa
     };
     let add = Tasks::update(cx.local, &source, |tasks| {
         if tasks.iter().any(Task::is_running) {
-            return Err(
-                Kind::UnsupportedOperation.error("the queue already has a running move task")
-            );
+            return Err(invalid("the queue already has a running move task"));
         }
         tasks.insert(0, task.clone());
         Ok(Some(task.to_move))

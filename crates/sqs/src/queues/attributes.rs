@@ -3,14 +3,15 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use trellis_api::sqs::{DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX, WAIT_SECONDS_MAX};
+use trellis_push::SqsEncryption;
 use trellis_types::Seconds;
 
 use super::{
-    redrive,
+    lookup, redrive,
     settings::{Settings, SettingsDraft, VISIBILITY_SECONDS_MAX},
 };
 use crate::{
-    endpoint::Endpoint,
+    context::Context,
     error::{Error, Kind, Result},
 };
 
@@ -25,12 +26,16 @@ pub(super) const OPTIONAL_ATTRIBUTES: [&str; 5] = [
     "KmsMasterKeyId",
     "KmsDataKeyReusePeriodSeconds",
 ];
+const KEY_REUSE_SECONDS_DEFAULT: u32 = 300;
 const DEDUP_SCOPES: [&str; 2] = ["queue", "messageGroup"];
 const THROUGHPUT_LIMITS: [&str; 2] = ["perQueue", "perMessageGroupId"];
 
 /// Returns the current values of the attributes that a client can set.
-pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> BTreeMap<&'static str, String> {
+pub(super) fn render(cx: &Context<'_>, settings: &Settings) -> BTreeMap<&'static str, String> {
     let (sqs, retention) = (&settings.sqs, settings.policy.retention);
+    // The operator may have withdrawn the setting since the queue was configured.
+    let encryption = Some(&sqs.encryption).filter(|_| cx.encrypted_volumes);
+    let is_managed = encryption.is_some_and(|encryption| encryption.managed);
     let mut all = BTreeMap::from([
         ("DelaySeconds", sqs.delay_s.to_string()),
         ("MaximumMessageSize", settings.bytes_max().to_string()),
@@ -41,15 +46,29 @@ pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> BTreeMap<&'sta
                 .to_string(),
         ),
         ("ReceiveMessageWaitTimeSeconds", sqs.wait_s.to_string()),
-        ("SqsManagedSseEnabled", false.to_string()),
+        ("SqsManagedSseEnabled", is_managed.to_string()),
         ("VisibilityTimeout", settings.visibility_s().to_string()),
     ]);
-    all.extend(redrive::render(endpoint, settings).map(|policy| ("RedrivePolicy", policy)));
+    all.extend(redrive::render(&cx.endpoint, settings).map(|policy| ("RedrivePolicy", policy)));
     all.extend(
         sqs.allow_policy
             .clone()
             .map(|policy| ("RedriveAllowPolicy", policy)),
     );
+    if let Some(encryption) = encryption {
+        let default_period = encryption
+            .kms_key
+            .as_ref()
+            .map(|_| KEY_REUSE_SECONDS_DEFAULT);
+        let period = encryption.key_reuse_s.or(default_period);
+        all.extend(
+            encryption
+                .kms_key
+                .clone()
+                .map(|key| ("KmsMasterKeyId", key)),
+        );
+        all.extend(period.map(|seconds| ("KmsDataKeyReusePeriodSeconds", seconds.to_string())));
+    }
     if settings.is_fifo() {
         all.extend([
             ("FifoQueue", true.to_string()),
@@ -67,8 +86,26 @@ pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> BTreeMap<&'sta
     all
 }
 
+/// Checks the feature level that these attributes need.
+pub(super) async fn check_level(
+    cx: &Context<'_>,
+    attributes: &BTreeMap<String, String>,
+) -> Result<()> {
+    lookup::check_level(cx.local).await?;
+    let mut encryption = SqsEncryption::default();
+    for (name, value) in attributes {
+        // `apply` reports invalid values.
+        let _ = set_encryption(&mut encryption, Attribute { name, value });
+    }
+    // A node of an earlier release would neither report the attributes nor keep them when it changes the queue.
+    if cx.encrypted_volumes && encryption != SqsEncryption::default() {
+        cx.local.require_level_4("an encryption attribute").await?;
+    }
+    Ok(())
+}
+
 pub(super) fn apply(
-    endpoint: &Endpoint,
+    cx: &Context<'_>,
     draft: &mut SettingsDraft,
     attributes: &BTreeMap<String, String>,
 ) -> Result<()> {
@@ -78,7 +115,19 @@ pub(super) fn apply(
                 "the value of {name} exceeds {VALUE_BYTES_MAX} bytes"
             )));
         }
-        set(endpoint, draft, Attribute { name, value })?;
+        set(cx, draft, Attribute { name, value })?;
+    }
+    let encryption = &mut draft.settings.sqs.encryption;
+    if encryption.managed && encryption.kms_key.is_some() {
+        // The kind of encryption that the request names replaces the other.
+        match ["SqsManagedSseEnabled", "KmsMasterKeyId"].map(|name| attributes.contains_key(name)) {
+            [true, true] => {
+                return Err(Kind::InvalidAttributeName
+                    .error("a queue cannot have both SqsManagedSseEnabled and a KmsMasterKeyId"));
+            }
+            [true, false] => encryption.kms_key = None,
+            [false, _] => encryption.managed = false,
+        }
     }
     match draft.settings.sqs.throughput_per_group && !draft.settings.sqs.dedup_per_group {
         true => Err(Kind::InvalidAttributeValue.error(
@@ -88,7 +137,7 @@ pub(super) fn apply(
     }
 }
 
-fn set(endpoint: &Endpoint, draft: &mut SettingsDraft, attribute: Attribute<'_>) -> Result<()> {
+fn set(cx: &Context<'_>, draft: &mut SettingsDraft, attribute: Attribute<'_>) -> Result<()> {
     let is_fifo = draft.settings.is_fifo();
     let Settings { policy, sqs, .. } = &mut draft.settings;
     let unsupported = |reason: &str| {
@@ -107,10 +156,19 @@ fn set(endpoint: &Endpoint, draft: &mut SettingsDraft, attribute: Attribute<'_>)
             (policy.processing_timeout, sqs.zero_visibility) =
                 (Seconds(seconds.max(1)), seconds == 0);
         }
-        "RedrivePolicy" => redrive::set_policy(endpoint, &mut draft.settings, attribute.value)?,
-        "RedriveAllowPolicy" => redrive::set_allow_policy(endpoint, draft, attribute.value)?,
+        "RedrivePolicy" => redrive::set_policy(&cx.endpoint, &mut draft.settings, attribute.value)?,
+        "RedriveAllowPolicy" => redrive::set_allow_policy(&cx.endpoint, draft, attribute.value)?,
         "FifoQueue" if attribute.flag()? == is_fifo => {}
-        "FifoQueue" => return Err(Kind::InvalidAttributeName.error("FifoQueue cannot be changed")),
+        "FifoQueue" if is_fifo => {
+            return Err(
+                Kind::InvalidAttributeValue.error("a FIFO queue cannot become a standard queue")
+            );
+        }
+        "FifoQueue" => {
+            return Err(
+                Kind::InvalidAttributeName.error("a standard queue cannot become a FIFO queue")
+            );
+        }
         "ContentBasedDeduplication" if is_fifo => sqs.content_dedup = attribute.flag()?,
         "DeduplicationScope" if is_fifo => {
             sqs.dedup_per_group = attribute.is_second_of(DEDUP_SCOPES)?
@@ -118,23 +176,46 @@ fn set(endpoint: &Endpoint, draft: &mut SettingsDraft, attribute: Attribute<'_>)
         "FifoThroughputLimit" if is_fifo => {
             sqs.throughput_per_group = attribute.is_second_of(THROUGHPUT_LIMITS)?
         }
-        // Tools send these default values even if the user did not set them, so they are accepted.
-        "Policy" | "KmsMasterKeyId" if attribute.value.is_empty() => {}
-        "SqsManagedSseEnabled" if !attribute.flag()? => {}
-        "KmsDataKeyReusePeriodSeconds" if attribute.number(60..=86_400)? == 300 => {}
+        // Tools send an empty policy even if the user did not set one.
+        "Policy" if attribute.value.is_empty() => {}
         "Policy" => {
             return unsupported(
                 "Trellis has no IAM policies; each access key has its own permissions",
             );
         }
         "KmsMasterKeyId" | "SqsManagedSseEnabled" | "KmsDataKeyReusePeriodSeconds" => {
-            return unsupported(
-                "Trellis does not encrypt stored messages; use an encrypted volume",
-            );
+            // Tools send the default values even if the user did not set them, so those are always accepted.
+            if !set_encryption(&mut sqs.encryption, attribute)? && !cx.encrypted_volumes {
+                return unsupported(
+                    "Trellis does not encrypt stored messages; if its volumes are encrypted, the server setting \
+                     sqs_encrypted_volumes=true accepts this attribute",
+                );
+            }
         }
         name => return Err(unknown(name, is_fifo)),
     }
     Ok(())
+}
+
+/// Applies an attribute if it concerns encryption. Returns whether its value is the default.
+fn set_encryption(encryption: &mut SqsEncryption, attribute: Attribute<'_>) -> Result<bool> {
+    Ok(match attribute.name {
+        "SqsManagedSseEnabled" => {
+            encryption.managed = attribute.flag()?;
+            !encryption.managed
+        }
+        "KmsMasterKeyId" => {
+            encryption.kms_key = Some(attribute.value.to_owned()).filter(|key| !key.is_empty());
+            encryption.kms_key.is_none()
+        }
+        "KmsDataKeyReusePeriodSeconds" => {
+            let seconds = attribute.number(60..=86_400)?;
+            encryption.key_reuse_s =
+                Some(seconds).filter(|seconds| *seconds != KEY_REUSE_SECONDS_DEFAULT);
+            encryption.key_reuse_s.is_none()
+        }
+        _ => true,
+    })
 }
 
 pub(super) fn unknown(name: &str, is_fifo: bool) -> Error {

@@ -38,9 +38,10 @@ pub(crate) struct UntagQueue {
 
 pub(crate) async fn set_attributes(cx: &Context<'_>, request: SetQueueAttributes) -> Result<Empty> {
     let name = cx.queue_name(&request.queue_url, Access::Admin)?;
+    attributes::check_level(cx, &request.attributes).await?;
     let change = update(cx, &name, |draft| {
         draft.settings.sqs.modified = lookup::wall_ms(cx.local)? / 1_000;
-        attributes::apply(&cx.endpoint, draft, &request.attributes)
+        attributes::apply(cx, draft, &request.attributes)
     });
     cx.audit(format!("{name} {:?}", request.attributes), change)
         .await

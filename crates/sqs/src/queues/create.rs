@@ -38,7 +38,7 @@ pub(crate) struct CreateQueue {
 pub(crate) async fn create(cx: &Context<'_>, request: CreateQueue) -> Result<QueueUrl> {
     let name = parse_name(&request.queue_name)?;
     cx.check_visible(&name)?;
-    lookup::check_level(cx.local).await?;
+    attributes::check_level(cx, &request.attributes).await?;
     // Workers that start together all create their queue. After a conflict, the second iteration compares the request
     // with the queue that now exists.
     for _ in 0..2 {
@@ -110,10 +110,9 @@ fn check_matches_existing(
         return Err(differs("FifoQueue"));
     }
     let mut wanted = existing.clone();
-    attributes::apply(&cx.endpoint, &mut wanted, &request.attributes)?;
+    attributes::apply(cx, &mut wanted, &request.attributes)?;
     wanted.add_tags(&request.tags)?;
-    let [before, after] =
-        [&existing, &wanted].map(|draft| attributes::render(&cx.endpoint, &draft.settings));
+    let [before, after] = [&existing, &wanted].map(|draft| attributes::render(cx, &draft.settings));
     match request
         .attributes
         .keys()
@@ -139,7 +138,7 @@ async fn create_new(
         )));
     }
     let mut draft = SettingsDraft::new(name, default_policy(name, has_jobs), &[]);
-    attributes::apply(&cx.endpoint, &mut draft, &request.attributes)?;
+    attributes::apply(cx, &mut draft, &request.attributes)?;
     draft.add_tags(&request.tags)?;
     redrive::check_target(cx, None, &draft.settings)?;
     let now = lookup::wall_ms(cx.local)? / 1_000;

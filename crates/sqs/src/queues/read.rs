@@ -58,6 +58,7 @@ impl NumberedNames {
         for (member, value) in self.0 {
             match value {
                 Value::String(name) if member.starts_with("AttributeName.") => names.push(name),
+                Value::Null => {}
                 _ => return Err(invalid(format!("unknown field `{member}`"))),
             }
         }
@@ -97,16 +98,17 @@ pub(crate) async fn attributes(
     request.others.append_to(&mut wanted)?;
     let (view, managed) = lookup::current_queue(cx.local, &name).await?;
     let settings = Settings::new(&name, managed.policy, &managed.annotations);
-    let mut attributes = attributes::render(&cx.endpoint, &settings);
+    let mut attributes = attributes::render(cx, &settings);
+    // A message that waits for a retry has been received, so it counts as hidden instead of delayed.
     attributes.extend([
         ("ApproximateNumberOfMessages", view.ready.to_string()),
         (
             "ApproximateNumberOfMessagesDelayed",
-            view.delayed.to_string(),
+            (view.delayed - view.delayed_retries).to_string(),
         ),
         (
             "ApproximateNumberOfMessagesNotVisible",
-            view.in_flight.to_string(),
+            (view.in_flight + view.delayed_retries).to_string(),
         ),
         ("CreatedTimestamp", settings.sqs.created.to_string()),
         ("LastModifiedTimestamp", settings.sqs.modified.to_string()),

@@ -64,6 +64,7 @@ fn settle(job: u64, disposition: Disposition) -> Command {
             attempt: 1,
             disposition,
         }],
+        receipt_handles: false,
     }))
 }
 

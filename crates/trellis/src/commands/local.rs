@@ -81,6 +81,8 @@ struct LocalCluster {
     addresses: Option<String>,
     /// The file to pass to `trellis apply` once the nodes are ready.
     project_file: Option<PathBuf>,
+    /// Whether nothing overrides the default of `api_auth`.
+    accepts_any_keys: bool,
 }
 
 /// The parameters with which a node's process is started.
@@ -157,6 +159,9 @@ impl LocalCluster {
                 .then(|| ephemeral::addresses(ports, &args.data_dir).to_string()),
             nodes,
             project_file: args.apply.clone(),
+            accepts_any_keys: args.config.is_none()
+                && std::env::var_os("TRELLIS_API_AUTH").is_none()
+                && !args.set.iter().any(|pair| pair.starts_with("api_auth")),
             restart: !args.no_restart,
             group_size: args.nodes.into(),
         })
@@ -237,8 +242,13 @@ impl LocalCluster {
                             self.nodes[0].ports.api
                         ));
                         self.print_progress(&format!(
-                            "SQS endpoint: http://127.0.0.1:{} (any keys)",
-                            self.nodes[0].ports.api
+                            "SQS endpoint: http://127.0.0.1:{}{}",
+                            self.nodes[0].ports.api,
+                            if self.accepts_any_keys {
+                                " (any keys)"
+                            } else {
+                                ""
+                            }
                         ));
                         let clients: Vec<String> = self
                             .nodes

@@ -181,7 +181,12 @@ pub(super) async fn run(
         trellis_service::Capacity::for_memory(settings.memory_bytes_max),
     );
     requests.spawn(trellis_sqs::run_move_tasks(service.local().clone()));
-    let peer_api = runtimes::run_on(requests, Arc::new(trellis_sqs::PeerService(service)));
+    let encrypted_volumes = (settings.api.as_ref()).is_some_and(|api| api.sqs.encrypted_volumes);
+    let peer_service = trellis_sqs::PeerService {
+        service,
+        encrypted_volumes,
+    };
+    let peer_api = runtimes::run_on(requests, Arc::new(peer_service));
     node.groups().set_peer_api(peer_api);
     // Only this function sets the slots, so these calls cannot fail.
     let _ = registry_slot.set(registry);

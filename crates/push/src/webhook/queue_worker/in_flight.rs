@@ -285,6 +285,7 @@ impl QueueWorker {
         let settle = SettleCommand {
             tube: self.queue.clone(),
             items,
+            receipt_handles: false,
         };
         for _ in 0..SETTLE_ATTEMPTS {
             match session.settle(settle.clone()).await {

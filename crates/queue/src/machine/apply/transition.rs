@@ -172,6 +172,9 @@ impl Machine {
                 Some(_) => message_group_of(&self.attributes, key.job),
             };
             tube.index_job(key, state, message_group);
+            if was_reserved && matches!(state, JobState::Delayed { .. }) {
+                tube.delayed_retries = tube.delayed_retries.saturating_add(1);
+            }
             if message_group.is_none() && tube.shares_turn() {
                 self.changed_shared_turns.insert(id);
             }
@@ -230,6 +233,9 @@ impl Machine {
                     }
                 }
                 JobState::Reserved { .. } => tube.progress.settled = self.meta.now,
+                JobState::Delayed { .. } if was_reserved => {
+                    tube.delayed_retries = tube.delayed_retries.saturating_sub(1);
+                }
                 JobState::Delayed { .. } | JobState::Buried { .. } => {}
             }
             if message_group.is_none() && tube.shares_turn() {

@@ -223,6 +223,12 @@ fn hash_attributes(attributes: &Attributes, hash: &mut RowHasher) {
         hash.write_tagged(6, dead_letter.attempt.into());
     }
     hash.write_tagged(8, attributes.first_delivered.0);
+    if let Some(redeliveries) = attributes.sqs_redeliveries {
+        hash.write_u64(9);
+        hash.write_u64(redeliveries.tube.0);
+        hash.write_u64(redeliveries.first.into());
+        hash.write_u64(redeliveries.last.into());
+    }
 }
 
 fn hash_message_group(row: &MessageGroupRow, hash: &mut RowHasher) {

@@ -34,6 +34,7 @@ impl Machine {
             }),
             ready: tube_view.ready,
             delayed: tube_view.delayed,
+            delayed_retries: tube.delayed_retries,
             in_flight: tube_view.reserved,
             buried: tube_view.buried,
             bytes: tube.bytes,

@@ -32,6 +32,8 @@ pub(crate) struct Tube {
     pub(crate) ready_times: ReadyTimes,
     pub(crate) urgent: u64,
     pub(crate) delayed: BTreeSet<(Timestamp, JobId)>,
+    /// The number of delayed jobs that have been reserved before.
+    pub(crate) delayed_retries: u64,
     /// The number of reserved jobs.
     pub(crate) reserved: u64,
     /// The buried jobs by sequence number, and thus in the order in which they were buried.
@@ -74,6 +76,7 @@ impl Tube {
             ready_times: ReadyTimes::default(),
             urgent: 0,
             delayed: BTreeSet::new(),
+            delayed_retries: 0,
             reserved: 0,
             buried: BTreeMap::new(),
             bytes: 0,

@@ -12,6 +12,7 @@ mod memory;
 mod ordering;
 mod pulling;
 mod random;
+mod receipt_handles;
 mod retention;
 mod retrying;
 mod sending;
@@ -178,6 +179,7 @@ impl Fixture {
                 attempt: lease.attempt,
                 disposition,
             }],
+            receipt_handles: false,
         };
         match self.managed_reply(session, Command::Settle(Box::new(command))) {
             ManagedReply::Settled(settled) => settled[0],

@@ -201,8 +201,14 @@ fn command() -> impl Strategy<Value = Command> {
             PullCommand {
                 consecutive,
                 only_message,
-                worker: (messages_max > 1)
-                    .then(|| WorkerInfo::from_address(Protocol::Http, messages_max.to_string())),
+                worker: (messages_max > 1).then(|| {
+                    let protocol = if consecutive {
+                        Protocol::Http
+                    } else {
+                        Protocol::Sqs
+                    };
+                    WorkerInfo::from_address(protocol, messages_max.to_string())
+                }),
                 tube,
                 messages_max,
                 bytes_max: 12,
@@ -213,20 +219,23 @@ fn command() -> impl Strategy<Value = Command> {
             }
         },
     );
-    let settle =
-        (queue(), vec((job(), 0..4_u32, disposition()), 1..3)).prop_map(|(tube, items)| {
-            SettleCommand {
-                tube,
-                items: items
-                    .into_iter()
-                    .map(|(job, attempt, disposition)| Settlement {
-                        job,
-                        attempt,
-                        disposition,
-                        response: None,
-                    })
-                    .collect(),
-            }
+    let settle = (
+        queue(),
+        vec((job(), 0..4_u32, disposition()), 1..3),
+        any::<bool>(),
+    )
+        .prop_map(|(tube, items, receipt_handles)| SettleCommand {
+            receipt_handles,
+            tube,
+            items: items
+                .into_iter()
+                .map(|(job, attempt, disposition)| Settlement {
+                    job,
+                    attempt,
+                    disposition,
+                    response: None,
+                })
+                .collect(),
         });
     let action = prop_oneof![
         any::<bool>().prop_map(|include_in_flight| BulkOperation::Delete { include_in_flight }),

@@ -234,6 +234,7 @@ impl From<&SettleCommand> for pb::SettleCommand {
         Self {
             tube: encode_tube_name(&settle.tube),
             items: settle.items.iter().map(item).collect(),
+            receipt_handles: settle.receipt_handles,
         }
     }
 }
@@ -296,6 +297,7 @@ pub(in super::super) fn decode_settle(settle: pb::SettleCommand) -> Option<Settl
     Some(SettleCommand {
         tube: decode_tube_name(&settle.tube)?,
         items: settle.items.into_iter().map(item).collect::<Option<_>>()?,
+        receipt_handles: settle.receipt_handles,
     })
 }
 

@@ -8,7 +8,7 @@ use trellis_queue::{
         Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo,
         DeadLetterReason, DedupItem, DedupRecord, DedupRow, Document, DocumentId, DocumentRow,
         FailureRecord, MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow,
-        Resolution, TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
+        Resolution, SqsRedeliveries, TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
     },
 };
 use trellis_types::{
@@ -218,6 +218,13 @@ impl From<&AttributesRow> for pb::AttributesRow {
             job: row.job.0,
             failures: value.failures,
             first_delivered: value.first_delivered.0,
+            sqs_redeliveries: value.sqs_redeliveries.map(|run| {
+                pb::attributes_row::SqsRedeliveries {
+                    tube: run.tube.0,
+                    first: run.first,
+                    last: run.last,
+                }
+            }),
             error: value.error.clone(),
             message_group: value.message_group.map_or(0, |group| group.0),
             labels: encode_labels(&value.labels),
@@ -250,6 +257,11 @@ pub(in super::super) fn decode_attributes_row(row: pb::AttributesRow) -> Option<
         attributes: Attributes {
             failures: row.failures,
             first_delivered: Timestamp(row.first_delivered),
+            sqs_redeliveries: row.sqs_redeliveries.map(|run| SqsRedeliveries {
+                tube: TubeId(run.tube),
+                first: run.first,
+                last: run.last,
+            }),
             error: row.error,
             message_group: (row.message_group != 0).then_some(MessageGroupId(row.message_group)),
             labels: decode_labels(row.labels),

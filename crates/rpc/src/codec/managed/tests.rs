@@ -161,6 +161,7 @@ fn commands() -> Vec<Command> {
                     disposition,
                 })
                 .collect(),
+            receipt_handles: true,
         })),
         bulk(
             None,

@@ -14,6 +14,7 @@ fn ago(seconds: u64) -> Timestamp {
 fn empty_queue() -> QueueActivity {
     QueueActivity {
         queue: QueueView {
+            delayed_retries: 0,
             name: TubeName::default_tube(),
             managed: Some(ManagedView {
                 version: 1,

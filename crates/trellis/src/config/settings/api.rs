@@ -125,6 +125,7 @@ fn check_sqs(config: &Config) -> Result<SqsSettings, ConfigError> {
         url: host.map(|_| url.to_owned()),
         region,
         account,
+        encrypted_volumes: config.sqs_encrypted_volumes,
     })
 }
 

@@ -51,7 +51,14 @@ impl Machine {
                     waiter: Some(earlier_session),
                     ..
                 }) => self.finish_blocked_reserve(earlier_session, CommandReply::TimedOut, out),
-                Some(record) => return reply(ManagedReply::Pulled(self.replay_leases(&record))),
+                Some(record) => {
+                    let replayed = self.replay_leases(&record);
+                    // Some SQS consumers use one ID for every receive, and an empty replay would starve them.
+                    if !replayed.is_empty() || !self.is_sqs_pull(pull.worker.as_deref()) {
+                        return reply(ManagedReply::Pulled(replayed));
+                    }
+                    self.remove_dedup(hash);
+                }
                 None if self.has_memory(1, limits::JOB_MEMORY_BYTES, MemoryPurpose::Delivery) => {}
                 // Memory is full, but workers must be able to drain the queue to free it. Serve the pull without a
                 // deduplication record.
@@ -210,6 +217,9 @@ impl Machine {
                 break;
             };
             self.set_pull_worker(id, options.worker.as_ref());
+            if self.is_sqs_pull(options.worker.as_deref()) {
+                self.record_sqs_delivery(tube, id, attempt);
+            }
             pulled.push(PulledMessage {
                 job: id,
                 attempt,

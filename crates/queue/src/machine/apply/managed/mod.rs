@@ -28,6 +28,7 @@ mod history;
 mod last_failure;
 mod memory;
 mod message_group;
+mod receipt_handles;
 mod report;
 mod retention;
 mod send;

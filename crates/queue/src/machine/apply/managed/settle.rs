@@ -2,7 +2,8 @@
 //!
 //! A settlement names a message and an attempt number, and is accepted from any session on any node. The attempt number
 //! is a fencing token: only the latest attempt can be settled, and an earlier one has no effect. An acknowledgement of
-//! the latest attempt counts even after that delivery has ended, so that finished work is not repeated.
+//! the latest attempt counts even after that delivery has ended, so that finished work is not repeated. SQS has
+//! [more lenient rules](super::receipt_handles).
 
 use trellis_types::{JobId, Seconds, limits};
 
@@ -35,15 +36,22 @@ impl Machine {
         let Some(tube) = self.queue_named(&command.tube) else {
             return ManagedReply::Refused(QueueError::NoQueue);
         };
+        let is_handle = command.receipt_handles && self.at_level_4();
         let outcomes = command
             .items
             .iter()
-            .map(|item| self.settle_one(tube, item, out))
+            .map(|item| self.settle_one(tube, item, is_handle, out))
             .collect();
         ManagedReply::Settled(outcomes)
     }
 
-    fn settle_one(&mut self, queue: TubeId, item: &Settlement, out: &mut Outcome) -> SettleOutcome {
+    fn settle_one(
+        &mut self,
+        queue: TubeId,
+        item: &Settlement,
+        is_handle: bool,
+        out: &mut Outcome,
+    ) -> SettleOutcome {
         let id = item.job;
         let Some(tube) = self.locate_message(queue, id) else {
             return SettleOutcome::Unknown;
@@ -69,6 +77,11 @@ impl Machine {
             if !is_own {
                 return SettleOutcome::Unknown;
             }
+        }
+        let is_late = item.attempt < latest_attempt
+            || !(is_in_flight || item.disposition == Disposition::Ack);
+        if is_handle && is_late {
+            return self.settle_late_handle(queue, item, out);
         }
         if item.attempt < latest_attempt {
             return SettleOutcome::Stale(latest_attempt);
