@@ -200,7 +200,8 @@ api-check:
 
 sqs-check:
 	@$(INSTALL) build sqs-tools
-	@$(SUITE_SERVER) SQS_MESSAGES=100000 sh tests/sqs/run.sh "$$server" && sh tests/sqs/tools/run.sh "$$server"
+	@$(SUITE_SERVER) SQS_MESSAGES=100000 sh tests/sqs/run.sh "$$server" && \
+		SQS_PROTOCOL=query sh tests/sqs/run.sh "$$server" && sh tests/sqs/tools/run.sh "$$server"
 
 memory-check:
 	@$(INSTALL) build memory

@@ -96,7 +96,10 @@ missing_packages() {
             for package in php-symfony-framework-bundle php-symfony-console php-symfony-yaml; do installed $package || echo $package; done
             ;;
         sqs) missing_python; missing_tools ip=iproute2 unshare=util-linux ;;
-        sqs-tools) missing_tools node=nodejs npm=npm javac=default-jdk-headless mvn=maven ;;
+        sqs-tools)
+            missing_tools node=nodejs npm=npm javac=default-jdk-headless mvn=maven
+            for package in awscli python3-boto3; do installed $package || echo $package; done
+            ;;
         dashboard) missing_tools node=nodejs npm=npm ;;
         deploy)
             missing_tools dpkg-shlibdeps=dpkg-dev curl=curl ip=iproute2 nc=netcat-openbsd
@@ -116,7 +119,7 @@ install_into_cache() {
         nextest) install_nextest ;;
         test) unpack beanstalkd beanstalkd; unpack haproxy haproxy ;;
         clients) unpack nginx nginx-light; sh tests/clients/build.sh ;;
-        sqs) unpack haproxy haproxy; install_venv sqs tests/sqs/requirements.txt ;;
+        sqs) unpack haproxy haproxy; install_venv sqs tests/sqs/requirements.txt; install_query_model ;;
         dashboard) install_dashboard ;;
         deploy) unpack promtool prometheus; unpack haproxy haproxy; install_helm ;;
         package) install_helm ;;
@@ -219,6 +222,18 @@ install_venv() {
     python3 -m venv "$place" && "$place/bin/pip" install --quiet --disable-pip-version-check --requirement "$2" >&2 ||
         die "pip can't install what $2 names"
     cp "$2" "$place/requirements.txt"
+}
+
+# With the service model of this botocore release in AWS_DATA_PATH, a current boto3 speaks the Query protocol of SQS.
+install_query_model() {
+    place=$BUILD_CACHE/sqs/query
+    model=sqs/2012-11-05
+    [ ! -d "$place/$model" ] || return 0
+    say "install: pip install botocore==1.34.46"
+    rm -rf "$place"
+    "$BUILD_CACHE/sqs/bin/pip" install --quiet --disable-pip-version-check --no-deps --target "$place/package" botocore==1.34.46 >&2 ||
+        die "pip can't install botocore 1.34.46"
+    mkdir "$place/sqs" && mv "$place/package/botocore/data/$model" "$place/sqs/" && rm -rf "$place/package"
 }
 
 # Debian has no actionlint. conda-forge has a binary; without micromamba it is compiled.

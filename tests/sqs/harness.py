@@ -18,6 +18,8 @@ from botocore.config import Config
 HOST = "127.0.0.1"
 REGION = "us-east-1"
 ACCOUNT = "000000000000"
+# The protocol that the clients speak. See run.sh.
+PROTOCOL = os.environ.get("SQS_PROTOCOL", "json")
 
 # boto3 generates its client classes at run time.
 Client = Any
@@ -62,6 +64,18 @@ def _inherited_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith("TRELLIS_")}
 
 
+def _use_attribute_names(params: dict[str, Any], **_: object) -> None:
+    """The model of the Query protocol is older than the parameter MessageSystemAttributeNames."""
+    if "MessageSystemAttributeNames" in params:
+        params["AttributeNames"] = [*params.get("AttributeNames", []), *params.pop("MessageSystemAttributeNames")]
+
+
+def _add_empty_lists(model: Any, parsed: dict[str, Any], **_: object) -> None:
+    """XML cannot represent the empty lists that a JSON response has."""
+    for name in {"Successful", "Failed", "Results", "queueUrls"}.intersection(model.output_shape.members if model.output_shape else ()):
+        parsed.setdefault(name, [])
+
+
 @dataclass(frozen=True)
 class Key:
     id: str
@@ -99,13 +113,13 @@ class Cluster:
     key: Key
     admin_token: str
 
-    def __init__(self, binary: Path, directory: Path, nodes: int = 3, settings: dict[str, str] | None = None) -> None:
+    def __init__(self, binary: Path, directory: Path, nodes: int = 3, settings: dict[str, str] | None = None, port: int = 0) -> None:
         self.binary = binary
         self.directory = directory
         self.settings = settings or {}
         self.access_file = directory / "access.toml"
         self.nodes = [Node(f"n{i}", directory / f"n{i}", directory / f"n{i}.log") for i in range(nodes)]
-        self.endpoint = f"http://{HOST}:{free_port()}"
+        self.endpoint = f"http://{HOST}:{port or free_port()}"
         # The action and the error code, if any, of each response to a client of this cluster.
         self.calls: set[tuple[str, str | None]] = set()
         self._statistics = f"http://{HOST}:{free_port()}"
@@ -240,7 +254,11 @@ listen api
             aws_secret_access_key=key.secret,
             config=Config(**{"retries": {"total_max_attempts": 1}, "proxies": {}, **botocore_config}),
         )
+        assert client.meta.service_model.protocol == PROTOCOL
         client.meta.events.register("after-call.sqs", self._record)
+        if PROTOCOL == "query":
+            client.meta.events.register("provide-client-params.sqs.ReceiveMessage", _use_attribute_names)
+            client.meta.events.register("after-call.sqs", _add_empty_lists)
         return client
 
     def _record(self, model: Any, parsed: dict[str, Any], **_: object) -> None:

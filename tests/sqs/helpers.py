@@ -15,7 +15,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
-from harness import ACCOUNT, REGION, Client, Cluster, Key, wait_for
+from harness import ACCOUNT, PROTOCOL, REGION, Client, Cluster, Key, wait_for
 
 Json = dict[str, Any]
 
@@ -33,7 +33,6 @@ _MODELLED = {
     "InvalidAttributeValue": "InvalidAttributeValue",
     "InvalidBatchEntryId": _LEGACY + "InvalidBatchEntryId",
     "InvalidMessageContents": "InvalidMessageContents",
-    "MessageNotInflight": _LEGACY + "MessageNotInflight",
     "QueueDoesNotExist": _LEGACY + "NonExistentQueue",
     "QueueNameExists": "QueueAlreadyExists",
     "ReceiptHandleIsInvalid": "ReceiptHandleIsInvalid",
@@ -51,7 +50,8 @@ def raises(error: str) -> Iterator[None]:
         yield
     response = caught.value.response
     assert response["Error"]["Code"] == _MODELLED.get(error, error), response["Error"]
-    assert type(caught.value).__name__ == (error if error in _MODELLED else "ClientError")
+    has_class = error in _MODELLED and (PROTOCOL, error) != ("query", "InvalidAttributeValue")
+    assert type(caught.value).__name__ == (error if has_class else "ClientError")
     assert response["ResponseMetadata"]["HTTPStatusCode"] == _STATUSES.get(error, 400)
     assert response["Error"]["Message"]
     assert response["ResponseMetadata"]["RequestId"]

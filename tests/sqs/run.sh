@@ -2,6 +2,8 @@
 # Tests the SQS protocol with boto3 and Celery, against clusters behind HAProxy.
 #
 #   sh tests/sqs/run.sh BINARY [PYTEST ARGUMENTS]      for example: test_fifo.py -k dedup
+#
+# With SQS_PROTOCOL=query, the same clients speak the Query protocol instead of JSON.
 set -eu
 
 [ $# -gt 0 ] || { echo "usage: sh tests/sqs/run.sh BINARY [PYTEST ARGUMENTS]" >&2; exit 2; }
@@ -23,6 +25,7 @@ for variable in $(env | sed -nE 's/^((AWS|BOTO|CELERY|TRELLIS)_[A-Za-z0-9_]*|[A-
     unset "$variable"
 done
 export AWS_EC2_METADATA_DISABLED=true AWS_CONFIG_FILE=/dev/null AWS_SHARED_CREDENTIALS_FILE=/dev/null BOTO_CONFIG=/dev/null
+[ "${SQS_PROTOCOL:-json}" != query ] || export AWS_DATA_PATH="$BUILD_CACHE/sqs/query"
 export PYTHONDONTWRITEBYTECODE=1 TRELLIS_BIN="$binary"
 
 # Relative to the suite or to the repository, a test's path means the same.

@@ -246,6 +246,7 @@ def test_key_ids_and_secrets_are_neither_logged_nor_stored(binary, tmp_path, nam
         keys = [cluster.key, cluster.create_key(["admin:*"])]
         for key in keys:
             Queue.create(cluster.client(key), f"{name}-{key.name}").send()
+            send_http("GET", cluster.client(key).generate_presigned_url("list_queues", HttpMethod="GET"), {})
             with raises("SignatureDoesNotMatch"):
                 cluster.client(Key(key.id, "wrong")).list_queues()
             with raises("InvalidClientTokenId"):

@@ -41,7 +41,7 @@ def test_invalid_messages_are_refused(sqs, name):
         with raises(error):
             queue.send(**incomplete)
         entries = [{"Id": "a", "MessageBody": "a", **valid}, {"Id": "b", "MessageBody": "b", **incomplete}]
-        with raises(error):
+        with raises(INVALID):
             sqs.send_message_batch(QueueUrl=queue.url, Entries=entries)
     for change in ({"DelaySeconds": 1}, {"MessageGroupId": ""}, {"MessageGroupId": "g" * 129}, {"MessageDeduplicationId": "d" * 129}):
         with raises(INVALID):
@@ -91,8 +91,9 @@ def test_returned_messages_keep_their_order(fifo):
     expired = fifo.receive(3, VisibilityTimeout=1)
     assert bodies(expired) == texts[:3]
     fifo.wait_for_counts(4, 0, 0)
-    with raises("MessageNotInflight"):
-        fifo.change_visibility(expired[0], 30)
+    fifo.change_visibility(expired[0], 600)
+    assert fifo.receive() == []
+    fifo.change_visibility(expired[0], 0)
     assert bodies(fifo.receive()) == texts
 
 
@@ -232,9 +233,30 @@ def test_a_repeated_receive_attempt_does_not_return_a_deleted_message(fifo):
     assert fifo.receive(1, ReceiveRequestAttemptId="attempt") == []
 
 
-def test_a_standard_queue_refuses_a_receive_attempt_id(queue):
-    with raises(INVALID):
-        queue.receive(1, ReceiveRequestAttemptId="attempt")
+def test_a_consumer_may_reuse_one_receive_attempt_id(fifo):
+    fifo.send_all(["1", "2"], MessageGroupId="g")
+    for body in ("1", "2"):
+        message = fifo.receive_one(ReceiveRequestAttemptId="attempt")
+        assert message["Body"] == body
+        fifo.delete(message)
+
+
+def test_a_standard_queue_ignores_a_receive_attempt_id(queue):
+    queue.send_all(["1", "2"])
+    assert [queue.receive_one(ReceiveRequestAttemptId="attempt")["Body"] for _ in range(2)] == ["1", "2"]
+
+
+def test_a_superseded_handle_does_not_delete(fifo):
+    fifo.send(MessageGroupId="g")
+    old = fifo.receive_one(VisibilityTimeout=1)
+    fifo.receive_one(VisibilityTimeout=600)
+    fifo.delete(old)
+    assert fifo.counts() == (0, 1, 0)
+
+
+def test_a_fifo_queue_cannot_become_a_standard_queue(fifo):
+    with raises("InvalidAttributeValue"):
+        fifo.set(FifoQueue="false")
 
 
 def test_a_dead_letter_can_be_sent_back_with_its_deduplication_id(sqs, fifo, name):

@@ -335,24 +335,33 @@ def test_visibility_can_be_extended(queue):
             queue.change_visibility(extended, seconds)
 
 
-def test_an_expired_handle_deletes_but_does_not_hide(queue):
+def test_an_expired_handle_hides_the_message_again(queue):
     message = expire(queue)
-    with raises("MessageNotInflight"):
-        queue.change_visibility(message, 30)
+    queue.change_visibility(message, 600)
+    assert (queue.counts(), queue.receive()) == ((0, 1, 0), [])
     queue.change_visibility(message, 0)
-    assert queue.counts() == (1, 0, 0)
-    queue.delete(message)
+    assert receive_count(queue.receive_one()) == 2
+
+
+def test_an_expired_handle_deletes(queue):
+    queue.delete(expire(queue))
     assert queue.counts() == (0, 0, 0)
 
 
-def test_a_superseded_handle_has_no_effect(queue):
+def test_a_superseded_handle_deletes_but_does_not_change_the_visibility(queue):
     old = expire(queue)
-    assert receive_count(queue.receive_one()) == 2
-    queue.delete(old)
-    for seconds in (0, 30):
-        with raises(INVALID):
-            queue.change_visibility(old, seconds)
+    assert receive_count(queue.receive_one(VisibilityTimeout=600)) == 2
+    for seconds in (30, 0):
+        queue.change_visibility(old, seconds)
     assert queue.counts() == (0, 1, 0)
+    queue.delete(old)
+    assert queue.counts() == (0, 0, 0)
+
+
+def test_an_attribute_name_may_have_any_letters(queue):
+    attributes = {"größe": string("1"), "大小": string("2"), "z": string("3")}
+    sent = queue.send(MessageAttributes=attributes)
+    assert (queue.receive_one()["MessageAttributes"], sent["MD5OfMessageAttributes"]) == (attributes, md5_of_attributes(attributes))
 
 
 def test_a_deleted_message_can_be_deleted_again_but_not_changed(queue):

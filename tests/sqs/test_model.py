@@ -1,15 +1,13 @@
 """The protocol as a whole: coverage of botocore's service model, and requests that boto3 does not send."""
 
 import importlib
-import urllib.parse
 from pathlib import Path
-from xml.etree import ElementTree
 
 import botocore.session
 import pytest
 
 from harness import ACCOUNT
-from helpers import INVALID, MIB, MISSING, Queue, call, send_http, sign
+from helpers import INVALID, MIB, MISSING, Queue, call
 
 MODEL = botocore.session.get_session().get_service_model("sqs")
 
@@ -110,19 +108,21 @@ def test_a_batch_at_the_size_limit_fits_in_a_request_when_fully_escaped(cluster,
     assert queue.receive_one()["Body"] == "<" * MIB
 
 
-@pytest.mark.parametrize("method", ["POST", "GET"])
-def test_the_query_protocol_is_refused_in_xml(cluster, queue, method):
-    form = urllib.parse.urlencode({"Action": "SendMessage", "Version": "2012-11-05", "MessageBody": "body"})
-    if method == "POST":
-        headers = sign(cluster.key, queue.url, {"Content-Type": "application/x-www-form-urlencoded"}, form.encode())
-        response = send_http("POST", queue.url, headers, form.encode())
-    else:
-        response = send_http("GET", f"{queue.url}?{form}", {})
-    error = ElementTree.fromstring(response.body)
-    assert response.status == 400
-    assert error.findtext("{*}Error/{*}Code") == "AWS.SimpleQueueService.UnsupportedOperation"
-    assert "November 2023" in error.findtext("{*}Error/{*}Message")
-    assert queue.counts() == (0, 0, 0)
+def test_a_null_member_is_absent(cluster, queue):
+    attribute = {"DataType": "String", "StringValue": "x", "BinaryValue": None, "StringListValues": None}
+    message = {"MessageBody": "body", "MessageAttributes": {"a": attribute, "b": None}, "MessageSystemAttributes": None}
+    assert call(cluster, "SendMessage", {"QueueUrl": queue.url, **message}).status == 200
+    received = call(cluster, "ReceiveMessage", {"QueueUrl": queue.url, "AttributeNames": None, "MessageAttributeNames": ["All"]})
+    assert list(received.json()["Messages"][0]["MessageAttributes"]) == ["a"]
+    assert call(cluster, "SendMessage", {"QueueUrl": queue.url, "MessageBody": None}).error == (400, MISSING)
+
+
+@pytest.mark.parametrize("path", ["/queue/{}", "/{}", f"/prefix/{ACCOUNT}/{{}}"])
+def test_a_client_may_post_to_a_queue_url_of_any_form(cluster, queue, path):
+    url = cluster.endpoint + path.format(queue.name)
+    assert call(cluster, "SendMessage", {"QueueUrl": url, "MessageBody": "body"}, url=url).status == 200
+    assert call(cluster, "SendMessage", {"QueueUrl": url + "x", "MessageBody": "body"}, url=url).json()["__type"].endswith("#QueueDoesNotExist")
+    assert queue.counts() == (1, 0, 0)
 
 
 def test_queue_urls_use_the_host_and_scheme_that_the_client_used(cluster, queue):

@@ -98,7 +98,7 @@ def test_a_cancelled_task_stops_and_allows_another(sqs, dead, source, queue):
     handle = start(dead, MaxNumberOfMessagesPerSecond=1)
     wait_for("the first move", lambda: latest(dead)["ApproximateNumberOfMessagesMoved"])
     assert latest(dead).items() >= {"Status": "RUNNING", "TaskHandle": handle}.items()
-    with raises("UnsupportedOperation"):
+    with raises(INVALID):
         start(dead)
     moved = sqs.cancel_message_move_task(TaskHandle=handle)["ApproximateNumberOfMessagesMoved"]
     with raises("ResourceNotFoundException"):

@@ -138,7 +138,7 @@ def test_full_queue_throttles_sends(cluster: Cluster, sqs: Client, name: str) ->
     batch = sqs.send_message_batch(QueueUrl=url, Entries=[{"Id": body, "MessageBody": body} for body in ("b", "c")])
     assert [entry["Id"] for entry in batch["Successful"]] == ["b"]
     assert [(entry["Id"], entry["Code"]) for entry in batch["Failed"]] == [("c", "RequestThrottled")]
-    with pytest.raises(sqs.exceptions.RequestThrottled):
+    with pytest.raises(ClientError, match="RequestThrottled"):
         sqs.send_message(QueueUrl=url, MessageBody="d")
     sqs.delete_message(QueueUrl=url, ReceiptHandle=receive(sqs, url)[0]["ReceiptHandle"])
     sqs.send_message(QueueUrl=url, MessageBody="d")

@@ -1,6 +1,6 @@
 //! Errors, with the types and codes that SQS clients expect.
 
-use http::{HeaderName, HeaderValue, StatusCode};
+use http::{HeaderName, StatusCode};
 use serde_json::json;
 use trellis_api::{Code, Problem, RawResponse};
 use trellis_service::PermissionError;

@@ -1,4 +1,4 @@
-"""The AWS CLI, version 2."""
+"""The AWS CLI in version 2, and the distribution's AWS CLI and boto3."""
 
 # mypy runs without pytest, so it sees no types for its decorators.
 # mypy: allow-untyped-decorators
@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from harness import ACCOUNT, Client, Cluster, wait_for
-from tools.programs import INSTALLED, message_count, queue_names, run
+from tools.programs import AWS_CLIS, message_count, queue_names, run
 
 SERVICE_ERROR = 254
 
@@ -20,6 +20,7 @@ SERVICE_ERROR = 254
 class Aws:
     cluster: Cluster
     home: Path
+    program: Path
 
     def __call__(self, *arguments: str) -> Any:
         return json.loads(run(self.cluster, self.home, *self._command(arguments)).stdout or "{}")
@@ -28,12 +29,12 @@ class Aws:
         return run(self.cluster, self.home, *self._command(arguments), variables=variables, status=SERVICE_ERROR).stderr
 
     def _command(self, arguments: tuple[str, ...]) -> list[str]:
-        return [str(INSTALLED / "awscli/bin/aws"), f"--endpoint-url={self.cluster.endpoint}", "sqs", *arguments]
+        return [str(self.program), f"--endpoint-url={self.cluster.endpoint}", "sqs", *arguments]
 
 
-@pytest.fixture
-def aws(cluster: Cluster, tmp_path: Path) -> Aws:
-    return Aws(cluster, tmp_path)
+@pytest.fixture(params=["version-2", "distribution"])
+def aws(cluster: Cluster, tmp_path: Path, request: pytest.FixtureRequest) -> Aws:
+    return Aws(cluster, tmp_path, AWS_CLIS[request.param] / "aws")
 
 
 def test_message_life_cycle(aws: Aws, cluster: Cluster, sqs: Client, name: str) -> None:
@@ -70,3 +71,18 @@ def test_missing_queue(aws: Aws, name: str) -> None:
 
 def test_wrong_secret(aws: Aws) -> None:
     assert "(SignatureDoesNotMatch)" in aws.error("list-queues", AWS_SECRET_ACCESS_KEY="wrong")
+
+
+def test_the_distributions_boto3(cluster: Cluster, sqs: Client, name: str, tmp_path: Path) -> None:
+    program = """
+import sys, boto3
+queue = boto3.resource("sqs", endpoint_url=sys.argv[1]).create_queue(QueueName=sys.argv[2])
+attributes = {"bytes": {"DataType": "Binary", "BinaryValue": b"\\0\\xff"}}
+queue.send_messages(Entries=[{"Id": "a", "MessageBody": "<é>\\r", "MessageAttributes": attributes}])
+[message] = queue.receive_messages(MessageAttributeNames=["All"], WaitTimeSeconds=20)
+assert (message.body, message.message_attributes) == ("<é>\\r", attributes)
+message.change_visibility(VisibilityTimeout=600)
+message.delete()
+"""
+    run(cluster, tmp_path, "/usr/bin/python3", "-c", program, cluster.endpoint, name)
+    assert message_count(sqs, name) == 0

@@ -1,28 +1,33 @@
 """Terraform's AWS provider. The test mostly waits: the provider polls for 25 s after a change and 2 minutes after a deletion."""
 
+# mypy runs without pytest, so it sees no types for its decorators.
+# mypy: allow-untyped-decorators
+
 import json
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 
-from harness import Client, Cluster
-from tools.programs import INSTALLED, SOURCES, attributes, queue_names, queue_url, run
+import pytest
+
+from harness import ACCOUNT, Client, Cluster
+from tools import programs
+from tools.programs import SOURCES, attributes, queue_names, queue_url
 
 
-def test_apply_change_and_destroy(cluster: Cluster, sqs: Client, name: str, tmp_path: Path) -> None:
+@pytest.fixture
+def encrypted(binary: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(binary, tmp_path_factory.mktemp("encrypted"), settings={"sqs_encrypted_volumes": "true"}) as started:
+        yield started
+
+
+def test_apply_change_and_destroy(encrypted: Cluster, name: str, tmp_path: Path) -> None:
     shutil.copy(SOURCES / "terraform/main.tf", tmp_path)
-    # With a mirror as its only installation method, Terraform contacts no registry.
-    settings = tmp_path / "terraform.rc"
-    settings.write_text(f'provider_installation {{\n  filesystem_mirror {{\n    path = "{INSTALLED}/terraform/plugins"\n  }}\n}}\n')
-    variables = {
-        "CHECKPOINT_DISABLE": "1",
-        "TF_CLI_CONFIG_FILE": str(settings),
-        "TF_VAR_endpoint": cluster.endpoint,
-        "TF_VAR_prefix": name,
-    }
+    sqs: Client = encrypted.client()
+    variables = {"TF_VAR_endpoint": encrypted.endpoint, "TF_VAR_prefix": name}
 
     def terraform(*arguments: str) -> str:
-        command = (f"{INSTALLED}/terraform/bin/terraform", *arguments, "-no-color", "-input=false")
-        return run(cluster, tmp_path, *command, variables=variables, timeout=600).stdout
+        return programs.terraform(encrypted, tmp_path, variables, *arguments)
 
     orders, dead, events = f"{name}-orders", f"{name}-dead", f"{name}-events.fifo"
 
@@ -36,6 +41,8 @@ def test_apply_change_and_destroy(cluster: Cluster, sqs: Client, name: str, tmp_
     assert "4 added, 0 changed, 0 destroyed" in terraform("apply", "-auto-approve")
     check_orders(45, 5, 4, {"team": "shop", "stage": "test"})
     assert attributes(sqs, events)["ContentBasedDeduplication"] == "true"
+    assert (attributes(sqs, orders)["SqsManagedSseEnabled"], attributes(sqs, events)["KmsMasterKeyId"]) == ("true", "alias/events")
+    assert sqs.list_queue_tags(QueueUrl=queue_url(sqs, dead))["Tags"] == {"account": ACCOUNT}
     allowed = {"redrivePermission": "byQueue", "sourceQueueArns": [attributes(sqs, orders)["QueueArn"]]}
     assert json.loads(attributes(sqs, dead)["RedriveAllowPolicy"]) == allowed
     # The exit status is 2 if the plan is not empty.

@@ -10,6 +10,7 @@ cache=$BUILD_CACHE/sqs-tools
 mkdir -p "$cache"
 
 awscli=2.36.47
+awscli_1=1.46.3
 terraform=1.15.5
 provider=6.46.0
 
@@ -41,6 +42,8 @@ conda() {
 
 install_awscli() { conda "$cache/awscli" "awscli=$awscli"; }
 
+install_awscli_1() { python3 -m venv "$cache/awscli_1" && "$cache/awscli_1/bin/pip" install "awscli==$awscli_1"; }
+
 install_terraform() { conda "$cache/terraform" "terraform=$terraform" "terraform-provider-aws=$provider"; }
 
 install_node() {
@@ -53,6 +56,7 @@ install_spring() {
 }
 
 install awscli micromamba "$awscli"
+install awscli_1 python3 "$awscli_1"
 install terraform micromamba "$terraform $provider"
 install node npm "$(cat "$here/node/package.json")"
 install spring mvn "$(cat "$here/spring/pom.xml" "$here"/spring/src/main/java/check/* "$here"/spring/src/main/resources/*)"

@@ -143,7 +143,7 @@ fn check_copy(
             None => format!("cannot replace group {number}: it does not exist"),
             Some(_) => format!(
                 "the cluster at {address} is group {}, not a copy of group {number}: restore a backup of the group \
-                 that you are replacing",
+                 that you are replacing, or pass --empty to start it again without its jobs",
                 target.group
             ),
         }

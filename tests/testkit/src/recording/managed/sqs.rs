@@ -1,8 +1,8 @@
 //! An SQS client with a FIFO queue and a dead-letter queue.
 //!
 //! It covers the state that only SQS creates: metadata stored after a body (*trailers*, design 16.8), several messages
-//! of one group in flight, delays that preserve a group's order, deduplication that outlasts dead-lettering, and move
-//! tasks.
+//! of one group in flight, delays that preserve a group's order, deduplication that outlasts dead-lettering, move
+//! tasks, and receipt handles that outlast their delivery.
 //!
 //! A request that timed out may still arrive later, so the checks allow for a receive whose response no client sees.
 
@@ -46,13 +46,17 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
         dead_letter_queue: name("sqs-dead"),
     };
     context.record(Event::UnplannedSends {
-        messages: ORDERED_MESSAGES + 1,
+        messages: ORDERED_MESSAGES + 1 + u64::from(context.level >= 4),
     });
     client.send_ordered().await?;
     client.receive_ordered().await?;
     client.redrive().await?;
     client.reserve_poison().await?;
-    for queue in [&client.dead_letter_queue, &client.queue] {
+    let standard_queue = client.queue.replace(".fifo", "");
+    if context.level >= 4 {
+        client.settle_late(&standard_queue).await?;
+    }
+    for queue in [&client.dead_letter_queue, &client.queue, &standard_queue] {
         client
             .call(
                 "DeleteQueue",
@@ -74,12 +78,12 @@ fn number(value: &Value) -> Option<u64> {
 
 impl<P: Environment> Client<'_, P> {
     /// Retries a request until it gets a definite response other than throttling. Fails unless that is a success or has
-    /// the error type `allowed_error`.
+    /// one of the error types in `allowed_errors`, which are separated by spaces.
     async fn call(
         &self,
         action: &str,
         payload: Value,
-        allowed_error: &str,
+        allowed_errors: &str,
     ) -> Result<Value, String> {
         loop {
             let response = self
@@ -92,7 +96,9 @@ impl<P: Environment> Client<'_, P> {
             {
                 // The cluster is temporarily short of memory.
                 Some((_, "RequestThrottled")) => sleep(POLL_INTERVAL).await,
-                Some((_, kind)) if kind == allowed_error => return Ok(response.body),
+                Some((_, kind)) if allowed_errors.split(' ').any(|allowed| allowed == kind) => {
+                    return Ok(response.body);
+                }
                 _ if response.status == 200 => return Ok(response.body),
                 _ => return Err(format!("{action} {payload} was refused: {}", response.body)),
             }
@@ -252,11 +258,11 @@ impl<P: Environment> Client<'_, P> {
             .await?;
         self.set_max_receive_count(1_000).await?;
         let source = json!({"SourceArn": arn(&self.dead_letter_queue)});
-        // `UnsupportedOperation` is allowed, because an earlier attempt of this request may have started the task.
+        // An earlier attempt of this request may have started the task. Releases differ in the error for that.
         self.call(
             "StartMessageMoveTask",
             source.clone(),
-            "UnsupportedOperation",
+            "InvalidParameterValueException UnsupportedOperation",
         )
         .await?;
         loop {
@@ -276,6 +282,46 @@ impl<P: Environment> Client<'_, P> {
             (0, 1) => Ok(()),
             (dead, live) => Err(format!(
                 "a completed move task left {dead} dead letters and {live} messages"
+            )),
+        }
+    }
+
+    /// Acts as a worker that is slower than the visibility timeout of a standard queue. Its oldest handle must still
+    /// delete the message.
+    async fn settle_late(&self, queue: &str) -> Result<(), String> {
+        self.call("CreateQueue", json!({"QueueName": queue}), "")
+            .await?;
+        // A retried SQS send could store a second message, so this one has an idempotency key.
+        let send = Request::queue("POST", queue, "/messages").json(&json!({"body": "slow"}));
+        self.context.expect_ok(send, &[]).await?;
+        let receive = json!({"QueueUrl": queue, "VisibilityTimeout": 1, "WaitTimeSeconds": 2});
+        let mut handles = Vec::new();
+        while handles.len() < 3 {
+            let mut response = self.call("ReceiveMessage", receive.clone(), "").await?;
+            let Some(message) = response.pointer_mut("/Messages/0") else {
+                continue;
+            };
+            handles.push(message["ReceiptHandle"].take());
+            sleep(Duration::from_millis(1_500)).await;
+            let change =
+                json!({"QueueUrl": queue, "ReceiptHandle": handles[0], "VisibilityTimeout": 1});
+            // A restore invalidates receipt handles.
+            let response = self
+                .call("ChangeMessageVisibility", change, "ReceiptHandleIsInvalid")
+                .await?;
+            if response["__type"].is_string() {
+                handles.clear();
+            }
+        }
+        let delete = json!({"QueueUrl": queue, "ReceiptHandle": handles[0]});
+        let response = self
+            .call("DeleteMessage", delete, "ReceiptHandleIsInvalid")
+            .await?;
+        match response["__type"].is_string() || self.backlog(queue).await? == 0 {
+            true => Ok(()),
+            false => Err(format!(
+                "the late receipt handle {} did not delete its message",
+                handles[0]
             )),
         }
     }
