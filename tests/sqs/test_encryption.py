@@ -7,6 +7,7 @@ from botocore.exceptions import ClientError
 
 from harness import Client, Cluster
 from helpers import Queue, raises
+from native import v1
 
 
 def encryption(queue: Queue) -> dict[str, str]:
@@ -22,6 +23,7 @@ def test_the_attributes_are_reported_only_while_the_setting_is_on(binary: Path, 
     with Cluster(binary, tmp_path, nodes=1, settings={"sqs_encrypted_volumes": "true"}) as cluster:
         for _ in range(2):
             queue = Queue.create(cluster.client(), name, SqsManagedSseEnabled="true")
+        v1(cluster, "PUT", f"/queues/{name}", {"sqs": {}})
         assert encryption(queue) == {"SqsManagedSseEnabled": "true"}
         with raises("InvalidAttributeName"):
             queue.set(SqsManagedSseEnabled="true", KmsMasterKeyId="alias/key")

@@ -18,7 +18,7 @@ def test_the_attributes_of_a_fifo_queue(sqs, name):
     queue = Queue.create(sqs, f"{name}.fifo")
     defaults = {"FifoQueue": "true", "ContentBasedDeduplication": "false", "DeduplicationScope": "queue", "FifoThroughputLimit": "perQueue"}
     assert queue.attributes().items() >= defaults.items()
-    with raises("InvalidAttributeName"):
+    with raises("InvalidAttributeValue"):
         queue.set(FifoQueue="false")
     for attribute, value in (("DeduplicationScope", "region"), ("FifoThroughputLimit", "perMessageGroupId")):
         with raises("InvalidAttributeValue"):
@@ -252,11 +252,6 @@ def test_a_superseded_handle_does_not_delete(fifo):
     fifo.receive_one(VisibilityTimeout=600)
     fifo.delete(old)
     assert fifo.counts() == (0, 1, 0)
-
-
-def test_a_fifo_queue_cannot_become_a_standard_queue(fifo):
-    with raises("InvalidAttributeValue"):
-        fifo.set(FifoQueue="false")
 
 
 def test_a_dead_letter_can_be_sent_back_with_its_deduplication_id(sqs, fifo, name):

@@ -476,8 +476,8 @@ def test_a_late_delete_removes_the_dead_letter(sqs, queue, name):
     source.send()
     message = source.receive_one(VisibilityTimeout=1)
     queue.wait_for_counts(1, 0, 0)
-    with raises("MessageNotInflight"):
-        source.change_visibility(message, 30)
+    source.change_visibility(message, 30)
+    assert queue.counts() == (1, 0, 0)
     source.delete(message)
     assert queue.counts() == (0, 0, 0)
 

@@ -121,7 +121,11 @@ def test_a_null_member_is_absent(cluster, queue):
 def test_a_client_may_post_to_a_queue_url_of_any_form(cluster, queue, path):
     url = cluster.endpoint + path.format(queue.name)
     assert call(cluster, "SendMessage", {"QueueUrl": url, "MessageBody": "body"}, url=url).status == 200
-    assert call(cluster, "SendMessage", {"QueueUrl": url + "x", "MessageBody": "body"}, url=url).json()["__type"].endswith("#QueueDoesNotExist")
+    assert (
+        call(cluster, "SendMessage", {"QueueUrl": url + "x", "MessageBody": "body"}, url=url)
+        .json()["__type"]
+        .endswith("#QueueDoesNotExist")
+    )
     assert queue.counts() == (1, 0, 0)
 
 

@@ -88,7 +88,10 @@ def test_a_presigned_url_expires(cluster: Cluster, expires: int, code: str | Non
         ("Action=SendMessage&MessageBody=%FF", "MalformedQueryString"),
         ("Action=SendMessage&MessageBody=a&Surprise=1", INVALID),
         ("Action=SendMessage&MessageBody=a" + "&a" * MIB, INVALID),
-        ("Action=SendMessageBatch&SendMessageBatchRequestEntry.1.MessageBody=" + "a" * 3 * MIB, "AWS.SimpleQueueService.BatchRequestTooLong"),
+        (
+            "Action=SendMessageBatch&SendMessageBatchRequestEntry.1.MessageBody=" + "a" * 3 * MIB,
+            "AWS.SimpleQueueService.BatchRequestTooLong",
+        ),
     ],
     ids=lambda value: value[:40],
 )
@@ -117,3 +120,13 @@ def test_get_caller_identity_names_the_key(cluster: Cluster) -> None:
     with pytest.raises(ClientError, match="InvalidAction"):
         sts(cluster, key).get_session_token()
     assert text(post(cluster, f"{cluster.endpoint}/", encode("ListQueues"), service="sts"), "Code") == "SignatureDoesNotMatch"
+
+
+def test_the_largest_message_may_consist_of_markup(cluster: Cluster, queue: Queue) -> None:
+    queue.send("&" * MIB)
+    assert text(post(cluster, queue.url, encode("ReceiveMessage")), "Body") == "&" * MIB
+
+
+def test_an_unsigned_form_of_an_sdk_gets_xml_on_any_path(cluster: Cluster) -> None:
+    response = send_http("POST", f"{cluster.endpoint}/orders", FORM | {"User-Agent": "aws-sdk-java/1.11"}, b"Action=ReceiveMessage")
+    assert text(response, "Code") == "MissingAuthenticationToken"

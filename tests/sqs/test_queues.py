@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import ACCOUNT, wait_for
+from harness import ACCOUNT, PROTOCOL, wait_for
 from helpers import INVALID, MIB, MISSING, Queue, bodies, call, raises, send_http
 from native import v1
 
@@ -353,7 +353,14 @@ def test_deeply_nested_input_is_refused_before_it_is_parsed(cluster, queue):
         queue.set(RedrivePolicy=json.dumps({"maxReceiveCount": [nested] * 40}))
 
 
-def test_a_presigned_url_is_refused(sqs, queue):
-    url = sqs.generate_presigned_url("send_message", Params={"QueueUrl": queue.url, "MessageBody": "body"})
-    assert send_http("GET", url, {}).error == (400, "AWS.SimpleQueueService.UnsupportedOperation")
-    assert queue.counts() == (0, 0, 0)
+def test_json_inside_a_string_is_not_parsed(cluster):
+    response = call(cluster, "SendMessage", {"$serde_json::private::RawValue": json.dumps([{"": 0}] * 5000)})
+    assert response.error == (400, INVALID)
+    assert "RawValue" in response.json()["message"]
+
+
+def test_a_url_that_boto3_has_presigned_works_only_in_the_query_protocol(sqs, queue):
+    url = sqs.generate_presigned_url("send_message", Params={"QueueUrl": queue.url, "MessageBody": "body"}, HttpMethod="GET")
+    # For JSON, boto3 puts the action into a signed header instead of the URL.
+    expected = (200, (1, 0, 0)) if PROTOCOL == "query" else (403, (0, 0, 0))
+    assert (send_http("GET", url, {}).status, queue.counts()) == expected

@@ -130,7 +130,12 @@ pub fn is_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
         .split('/')
         .nth(1)
         .is_some_and(|first| first == "queue" || is_account(first));
+    // The content type cannot identify an unsigned form, because curl sends it by default.
+    let is_from_sdk = ["aws-", "Boto"]
+        .iter()
+        .any(|prefix| text(header::USER_AGENT).starts_with(prefix));
     has_sqs_query
+        || is_from_sdk
         || ((path == "/" || is_queue_path)
             && (method == Method::POST || headers.contains_key(TARGET_HEADER)))
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
 use tokio::time::sleep;
 use trellis_api::{Code, Problem, RawResponse};
-use trellis_service::{Authenticator, Caller, QueueService, VERIFY_INTERVAL};
+use trellis_service::{Authenticator, Caller, Permit, QueueService, VERIFY_INTERVAL};
 
 use crate::{
     action::{Action, SEND_REQUEST_BYTES_MAX, TARGET_HEADER},
@@ -245,21 +245,30 @@ impl Frontend {
             response = dispatch::route(&cx, body) => response,
             error = revoked, if caller.has_token() => return Err(error),
         };
-        // The key may have been revoked since the last periodic check. The new leases are then released instead of
-        // delivered.
-        if caller.is_stale()
-            && let Err(error) = check_key().await
-        {
-            if let Some(queue) = dispatch::queue_of(&cx, body) {
-                Box::pin(
-                    self.service
-                        .release(queue, receive::new_leases_in(&response)),
-                )
-                .await;
+        let deliverable = async {
+            let permit = match is_query(headers) {
+                true => reserve_for_xml(&cx, body, &response).await?,
+                false => Permit::default(),
+            };
+            // The key may have been revoked since the last periodic check.
+            if caller.is_stale() {
+                check_key().await?;
             }
-            return Err(error);
+            Ok(permit)
+        };
+        match deliverable.await {
+            Ok(permit) => Ok(response.map(|json| permit.attach(json))),
+            Err(error) => {
+                if let Some(queue) = dispatch::queue_of(&cx, body) {
+                    Box::pin(
+                        self.service
+                            .release(queue, receive::new_leases_in(&response)),
+                    )
+                    .await;
+                }
+                Err(error)
+            }
         }
-        Ok(response)
     }
 
     async fn check_unchanged(&self, admitted: &AdmittedRequest, request: &Parts) -> Result<()> {
@@ -321,6 +330,22 @@ impl Frontend {
             false => response,
         }
     }
+}
+
+/// Reserves memory for the escapes in the XML of a receive's response, if they more than double its size.
+async fn reserve_for_xml(
+    cx: &Context<'_>,
+    request: &[u8],
+    response: &RawResponse,
+) -> Result<Permit> {
+    let extra_bytes = query::xml::escape_bytes(response.body());
+    let queue = (extra_bytes > response.body().len()).then(|| dispatch::queue_of(cx, request));
+    let Some(queue) = queue.flatten() else {
+        return Ok(Permit::default());
+    };
+    // The response already holds part of the queue's budget, so a larger reservation could never be granted.
+    let bytes = extra_bytes.min(2 * cx.local.pulled_bytes_max() as usize);
+    Ok(Box::pin(cx.local.reserve_delivery_memory(&queue, bytes)).await?)
 }
 
 fn is_query(headers: &HeaderMap) -> bool {

@@ -11,6 +11,9 @@ use crate::error::{Kind, Result, invalid, missing};
 /// its encoded size in memory.
 pub(crate) const VALUES_MAX: usize = 2_000;
 
+/// `serde_json` parses the string under this key as JSON, whose values `VALUES_MAX` would not limit.
+const RAW_VALUE_KEY: &str = "$serde_json::private::RawValue";
+
 /// The response of an action that returns nothing.
 #[derive(Serialize)]
 pub(crate) struct Empty {}
@@ -27,6 +30,9 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
         return Err(invalid(format!(
             "the request has more than {VALUES_MAX} JSON values"
         )));
+    }
+    if body.len() > VALUES_MAX && has_raw_value_key(body) {
+        return Err(invalid(format!("unknown field `{RAW_VALUE_KEY}`")));
     }
     // A member that is null counts as absent. Few clients send one, so only a request that fails is parsed twice.
     let parsed = serde_json::from_slice(body).or_else(|error| {
@@ -53,6 +59,19 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
             Kind::SerializationException.error(text)
         }
     })
+}
+
+fn has_raw_value_key(json: &[u8]) -> bool {
+    let is_key = |rest: &[u8]| {
+        let mut strings = serde_json::Deserializer::from_slice(rest).into_iter::<String>();
+        matches!(strings.next(), Some(Ok(key)) if key == RAW_VALUE_KEY)
+    };
+    // The key has this meaning only as the first of an object.
+    (json
+        .split(|byte| *byte == b'{')
+        .map(<[u8]>::trim_ascii_start))
+    .filter(|rest| rest.starts_with(b"\"$") || rest.starts_with(br#""\u0024"#))
+    .any(is_key)
 }
 
 /// Removes the null members of all objects, and returns whether there were any.

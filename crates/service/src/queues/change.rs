@@ -84,6 +84,7 @@ pub(super) fn apply(
             modified: stored.modified,
             dead_letter_arn: stored.dead_letter_arn,
             allow_policy: stored.allow_policy,
+            encryption: stored.encryption,
             ..SqsAnnotations::default()
         },
     };

@@ -16,6 +16,8 @@ use crate::{
 
 /// The size limit of all decoded values. It leaves room for binary attributes in base64, and bounds the JSON request.
 const VALUES_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX as usize;
+/// Twice as many as a full batch has. Each part of a name takes several hundred bytes in the tree.
+const NESTED_NODES_MAX: usize = 4_000;
 /// The parameters that do not belong to an action, other than those that start with `X-Amz-`.
 const COMMON_PARAMETERS: [&str; 9] = [
     "Action",
@@ -53,6 +55,14 @@ pub(crate) fn to_json(action: Action, path: &str, mut parameters: Parameters) ->
         parameters
             .entry("QueueUrl".to_owned())
             .or_insert_with(|| path.to_owned());
+    }
+    if parameters
+        .keys()
+        .map(|name| name.matches('.').count())
+        .sum::<usize>()
+        > NESTED_NODES_MAX
+    {
+        return Err(invalid("the names of the parameters have too many parts"));
     }
     let mut root = Node::default();
     for (name, value) in parameters {

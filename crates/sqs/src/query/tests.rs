@@ -133,6 +133,12 @@ fn oversized_forms_are_refused() {
         "InvalidParameterValue"
     );
     assert_eq!(error_code(&"a.".repeat(1_000_000)), "MalformedQueryString");
+    let nested = (0..20).map(|number| format!("&Tag.{number}{}", ".".repeat(240)));
+    let nested = translate(
+        "/",
+        format!("Action=TagQueue{}", nested.collect::<String>()).as_bytes(),
+    );
+    assert!(nested.is_err_and(|error| error.into_parts().1.contains("too many parts")));
     let large = translate(
         "/",
         format!("Action=SendMessage&MessageBody={}", "a".repeat(3 << 20)).as_bytes(),

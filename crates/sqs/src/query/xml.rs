@@ -33,6 +33,14 @@ impl AsRef<[u8]> for XmlBody {
     }
 }
 
+/// Estimates how many bytes the XML escapes add to a JSON response.
+pub(crate) fn escape_bytes(json: &[u8]) -> usize {
+    4 * json
+        .iter()
+        .filter(|byte| matches!(byte, b'&' | b'<' | b'>'))
+        .count()
+}
+
 /// Translates a result or a rendered error. `action` is `None` only for an error.
 pub(crate) fn from_json(
     action: Option<Action>,
@@ -75,7 +83,9 @@ pub(crate) fn from_json(
         Some(Action::GetCallerIdentity) => STS_NAMESPACE,
         _ => SQS_NAMESPACE,
     };
-    let mut writer = Writer::new(Vec::with_capacity(response.body().len() + 512));
+    let mut writer = Writer::new(Vec::with_capacity(
+        response.body().len() + escape_bytes(response.body()) + 1_024,
+    ));
     // Writing to a vector cannot fail.
     let _ = writer.write_event(Event::Decl(BytesDecl::new("1.0", Some("UTF-8"), None)));
     let _ = (writer

@@ -41,6 +41,8 @@ pub(crate) struct Settings {
     pub security: SecuritySettings,
     /// `None` if the HTTP API is disabled.
     pub api: Option<ApiPortSettings>,
+    /// Also applies without the HTTP API, because other groups forward SQS requests.
+    pub sqs_encrypted_volumes: bool,
     /// `None` if the port for Adf.QueueServer clients is disabled.
     pub adf: Option<AdfPortSettings>,
     /// The settings of webhooks and schedules.
@@ -311,6 +313,7 @@ impl Settings {
             admin_listen,
             security,
             api,
+            sqs_encrypted_volumes: config.sqs_encrypted_volumes,
             adf,
             push: outgoing::check(config, memory_bytes_max)?,
             initial_members,

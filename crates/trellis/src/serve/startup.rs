@@ -181,10 +181,9 @@ pub(super) async fn run(
         trellis_service::Capacity::for_memory(settings.memory_bytes_max),
     );
     requests.spawn(trellis_sqs::run_move_tasks(service.local().clone()));
-    let encrypted_volumes = (settings.api.as_ref()).is_some_and(|api| api.sqs.encrypted_volumes);
     let peer_service = trellis_sqs::PeerService {
         service,
-        encrypted_volumes,
+        encrypted_volumes: settings.sqs_encrypted_volumes,
     };
     let peer_api = runtimes::run_on(requests, Arc::new(peer_service));
     node.groups().set_peer_api(peer_api);

@@ -293,6 +293,7 @@ impl<P: Environment> Client<'_, P> {
             .await?;
         // A retried SQS send could store a second message, so this one has an idempotency key.
         let send = Request::queue("POST", queue, "/messages").json(&json!({"body": "slow"}));
+        let send = send.header("idempotency-key", &self.context.name("slow"));
         self.context.expect_ok(send, &[]).await?;
         let receive = json!({"QueueUrl": queue, "VisibilityTimeout": 1, "WaitTimeSeconds": 2});
         let mut handles = Vec::new();
