@@ -136,8 +136,8 @@ pub fn is_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
         .any(|prefix| text(header::USER_AGENT).starts_with(prefix));
     has_sqs_query
         || is_from_sdk
-        || ((path == "/" || is_queue_path)
-            && (method == Method::POST || headers.contains_key(TARGET_HEADER)))
+        || is_queue_path
+        || (path == "/" && (method == Method::POST || headers.contains_key(TARGET_HEADER)))
 }
 
 fn is_account(segment: &str) -> bool {

@@ -129,6 +129,15 @@ impl<'a> Authorization<'a> {
             return Err(Kind::IncompleteSignature
                 .error(format!("the signature must cover the header {name}")));
         }
+        if let Some(name) = self
+            .signed_headers
+            .split(';')
+            .find(|name| !request.headers.contains_key(*name))
+        {
+            return Err(mismatch(&format!(
+                "the signature covers the header {name:?}, which the request lacks"
+            )));
+        }
         let parse = |text: &str| {
             let time = DateTime::strptime("%Y%m%dT%H%M%SZ", text).ok()?;
             SystemTime::try_from(Offset::UTC.to_timestamp(time).ok()?).ok()

@@ -148,9 +148,10 @@ fn oversized_forms_are_refused() {
 
 #[test]
 fn the_text_of_users_stays_text() {
-    let tags = response::encode(&json!({"Tags": {"<a>": "]]>&\r\u{1}"}}));
+    let tags = response::encode(&json!({"Tags": {"<a>": "]]>&\r\u{1}", "b": " "}}));
     let response = xml::from_json(Some(Action::ListQueueTags), "id", tags);
-    let expected = "<ListQueueTagsResult><Tag><Key>&lt;a&gt;</Key><Value>]]&gt;&amp;&#13;\u{FFFD}</Value></Tag></ListQueueTagsResult>";
+    let expected = "<ListQueueTagsResult><Tag><Key>&lt;a&gt;</Key><Value>]]&gt;&amp;&#13;\u{FFFD}</Value></Tag>\
+        <Tag><Key>b</Key><Value><![CDATA[ ]]></Value></Tag></ListQueueTagsResult>";
     let xml = String::from_utf8_lossy(response.body());
     assert!(xml.contains(expected), "{xml}");
 }

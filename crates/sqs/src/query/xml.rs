@@ -7,7 +7,7 @@ use http::{HeaderValue, header};
 use quick_xml::{
     Writer,
     escape::partial_escape,
-    events::{BytesDecl, BytesText, Event},
+    events::{BytesCData, BytesDecl, BytesText, Event},
 };
 use serde_json::{Value, json};
 use trellis_api::RawResponse;
@@ -198,6 +198,14 @@ fn write_text(writer: &mut Writer<Vec<u8>>, name: &str, text: &str) -> io::Resul
             .replace(|character| !is_xml_character(character), "\u{FFFD}")
             .into(),
     };
+    // Version 2 of the SDK for JavaScript drops text that is only white space, and then rejects the whole response for
+    // its checksum. CDATA cannot preserve a carriage return.
+    if !text.is_empty() && text.trim().is_empty() && !text.contains('\r') {
+        return writer
+            .create_element(name)
+            .write_cdata_content(BytesCData::new(text))
+            .map(drop);
+    }
     let text = BytesText::from_escaped(partial_escape(text));
     writer
         .create_element(name)
