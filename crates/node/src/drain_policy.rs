@@ -20,6 +20,10 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// between a `delete` and the next command.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
+/// How long a drain waits for a pause of the clients that have no job. A producer that never pauses is disconnected in
+/// the end anyway, so a longer wait would only slow down a rolling upgrade.
+const PAUSE_WAIT_MAX: Duration = Duration::from_secs(30);
+
 /// The longest delay of the reply to a refused reserve. The delay keeps a client that retries from spinning.
 const REPLY_DELAY_MAX: Duration = Duration::from_secs(1);
 
@@ -62,6 +66,11 @@ impl ClientDrain {
             .saturating_mul(connections)
             .min(SPREAD_MAX);
         Self { started_at, spread }
+    }
+
+    /// Returns whether the drain still waits for open connections, if a client last had a job at `last_job_at`.
+    pub(crate) fn waits_for_connections(&self, last_job_at: Instant, now: Instant) -> bool {
+        now < (self.started_at + PAUSE_WAIT_MAX).max(last_job_at + QUIET_PERIOD)
     }
 
     pub(crate) fn next_action(
@@ -152,6 +161,18 @@ mod tests {
         assert_eq!(
             action_after(Some(Request::Reserve), 1, true, 1_000),
             "Reply(DeadlineSoon)"
+        );
+    }
+
+    #[test]
+    fn only_a_job_prolongs_the_wait_beyond_30_seconds() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let waits =
+            |last_job, now| ClientDrain::new(start, 1).waits_for_connections(at(last_job), at(now));
+        assert_eq!(
+            [waits(0, 29), waits(0, 30), waits(100, 101), waits(100, 102)],
+            [true, false, true, false]
         );
     }
 

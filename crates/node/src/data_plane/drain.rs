@@ -1,6 +1,6 @@
 //! Disconnects the clients of a draining node, by the [rules](crate::drain_policy) that let them finish their work.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::{sync::watch, time::sleep};
 use trellis_cluster::timeouts::LOAD_BALANCER_DELAY;
@@ -40,8 +40,10 @@ impl DataPlane {
         let (context, start) = (&self.0, time::now());
         let drain = context.with_sessions(|sessions| sessions.begin_drain(start));
         context.drain.send_replace(Some(drain));
+        let mut last_job_at = start;
         while time::since(start) < timeout {
-            let is_done = !context.advance_drain(drain) && !context.expects_clients(drain);
+            let is_done =
+                !context.advance_drain(drain, &mut last_job_at) && !context.expects_clients(drain);
             // Refuse new clients once load balancers have had time to react. A single node accepts them until the drain
             // is done, because they have no other node to go to.
             if is_done
@@ -52,7 +54,7 @@ impl DataPlane {
             }
             // A client may have connected before new ones were refused.
             if is_done
-                && !context.advance_drain(drain)
+                && !context.advance_drain(drain, &mut last_job_at)
                 && !context.with_sessions(|sessions| sessions.has_blocked_reserves())
             {
                 return;
@@ -63,14 +65,19 @@ impl DataPlane {
 }
 
 impl NodeContext {
-    /// Takes the next step of the drain for every session. Returns whether the drain must keep waiting.
-    fn advance_drain(&self, drain: ClientDrain) -> bool {
+    /// Takes the next step of the drain for every session. Returns whether the drain must keep waiting. Updates
+    /// `last_job_at` if a client may have a job.
+    fn advance_drain(&self, drain: ClientDrain, last_job_at: &mut Instant) -> bool {
         let now = time::now();
         let ids = self.with_sessions(|sessions| sessions.session_ids());
         let mut without_jobs = ids.clone();
         self.retain_without_jobs(&mut without_jobs);
         let mut must_wait = self.drain.receiver_count() > 0;
         self.with_sessions(|sessions| {
+            // The jobs of guards and routers can be in other groups, where this node does not see them.
+            if must_wait || without_jobs.len() < ids.len() || sessions.has_routers() {
+                *last_job_at = now;
+            }
             for id in &ids {
                 must_wait |=
                     sessions.advance_drain(*id, without_jobs.binary_search(id).is_err(), now);
@@ -80,7 +87,7 @@ impl NodeContext {
         // jobs.
         match self.is_single_node() && time::since(drain.started_at) > QUIET_PERIOD {
             true => without_jobs.len() < ids.len(),
-            false => must_wait,
+            false => must_wait && drain.waits_for_connections(*last_job_at, now),
         }
     }
 
