@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
+from urllib.request import urlopen
 
 from clients import HOST, Failure, Http, request
 
@@ -95,6 +96,11 @@ class Node:
                 return connection.recv(12).endswith(b"200")
         except OSError:
             return False
+
+    def memory_fraction(self) -> float:
+        with urlopen(f"http://{HOST}:{self.admin}/metrics", timeout=30) as response:
+            samples = dict(line.rsplit(" ", 1) for line in response.read().decode().splitlines() if line.startswith("trellis_memory_"))
+        return float(samples["trellis_memory_used_bytes"]) / float(samples["trellis_memory_allowed_bytes"])
 
     def oom_kills(self) -> int:
         words = (self.cgroup / ("memory.oom_control" if self.is_v1 else "memory.events")).read_text().split()

@@ -10,6 +10,7 @@ from cluster import Cluster, wait_for
 
 REFUSALS = {"memory_full", "storage_low", "OUT_OF_MEMORY"}
 RECEIVER_PORT = 11400
+ALERT_FRACTION = 0.8
 LABELS = {f"label{n}": "v" * 58 for n in range(8)}
 
 
@@ -129,9 +130,19 @@ def labels(contents: Contents) -> None:
 
 
 def failures(contents: Contents) -> None:
-    """Dead letters have an index entry in addition to their error text."""
-    contents.fill_queue("q", "messages", lambda _: {}, max_retries=0, exhausted="bury")
-    settle_all(contents.cluster, "q", lambda leases: {"fail": [{"lease_id": lease, "error": "e" * 200} for lease in leases]})
+    """Dead letters have an index entry in addition to their error text. TrellisMemoryFilling must fire before the first refusal."""
+    fractions = list[float]()
+
+    def fields(number: int) -> dict[str, Any]:
+        if number % 800 == 0:
+            fractions.append(contents.cluster.leader.memory_fraction())
+        return {}
+
+    contents.fill_queue("q", "messages", fields, max_retries=0, exhausted="bury")
+    # The last sample was taken just before the batches that were refused.
+    if fractions[-2] <= ALERT_FRACTION:
+        raise Failure(f"the memory gauge showed only {fractions[-2]:.0%} shortly before the first refusal")
+    settle_all(contents.cluster, "q", lambda leases: {"fail": [{"lease_id": lease, "error": "e" * 4000} for lease in leases]})
 
 
 def leases(contents: Contents) -> None:

@@ -119,9 +119,9 @@ pub(crate) enum Command {
         #[command(subcommand)]
         what: MemberCommand,
     },
-    /// Shard tubes across groups of nodes.
+    /// Add, list and replace shards.
     ///
-    /// Each group is a cluster that stores some of the tubes. Clients can use every tube through any node.
+    /// Each shard, or group, is a cluster that stores some of the tubes. Clients can use every tube through any node.
     #[command(aliases = ["groups"])]
     Group {
         #[command(subcommand)]

@@ -10,7 +10,7 @@ use crate::{args::AdminArgs, exit::Failure, output::print};
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "flattened arguments have no help text")]
 pub enum GroupCommand {
-    /// List the groups and the tubes that they own.
+    /// List the shards and the tubes that they own.
     #[command(alias = "ls")]
     List {
         #[command(flatten)]
@@ -19,7 +19,7 @@ pub enum GroupCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Add a new cluster as a group.
+    /// Add a new cluster as a shard.
     ///
     /// The cluster must never have had a job.
     Add {
@@ -28,12 +28,12 @@ pub enum GroupCommand {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Remove an empty group.
+    /// Remove an empty shard.
     ///
-    /// The group must own no tubes and have no jobs. Its number is never reused.
+    /// The shard must own no tubes and have no jobs. Its number is never reused.
     #[command(aliases = ["rm", "delete"])]
     Remove {
-        /// Group number.
+        /// Shard number.
         group: u16,
         #[command(flatten)]
         admin: AdminArgs,
@@ -43,7 +43,7 @@ pub enum GroupCommand {
     /// Send it to a node of shard 0. To replace shard 0, send it to a node of each other shard. If several shards were
     /// restored, the order does not matter.
     Replace {
-        /// Group number.
+        /// Shard number.
         group: u16,
         /// Peer address of a node of the restored cluster, as HOST:PORT.
         address: String,

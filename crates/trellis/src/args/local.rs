@@ -7,10 +7,10 @@ use clap::Args;
 /// Arguments of `trellis local`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LocalArgs {
-    /// Number of nodes per group.
+    /// Number of nodes per shard.
     #[arg(long, default_value_t = 3, default_value_if("ephemeral", "true", "1"), value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// Number of groups (shards). Assign tubes to them with `trellis tubes place`.
+    /// Number of shards. Assign tubes to them with `trellis tubes place`.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub groups: u16,
     /// Directory for the nodes' data (node-0, node-1, …). An existing cluster in it is restarted.

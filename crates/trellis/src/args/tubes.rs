@@ -30,13 +30,13 @@ pub(crate) enum TubesCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Assign tubes to a group (shard).
+    /// Assign tubes to a shard.
     ///
     /// The tubes must have no jobs.
     Place {
         /// Tube name, or a prefix followed by *.
         pattern: String,
-        /// Group number. With several numbers, separated by commas, each tube is assigned to one of them by its name.
+        /// Shard number. With several numbers, separated by commas, each tube is assigned to one of them by its name.
         #[arg(long, value_name = "GROUP", required = true, value_delimiter = ',')]
         group: Vec<u16>,
         /// Wait up to this long, at most 20s, for the tubes to become empty. Puts to them are held back meanwhile.
@@ -47,7 +47,7 @@ pub(crate) enum TubesCommand {
     },
     /// Remove a placement rule.
     ///
-    /// Tubes that change their group as a result must be empty.
+    /// Tubes that change their shard as a result must be empty.
     Unplace {
         /// Pattern of the rule, as shown by `trellis group list`.
         pattern: String,
