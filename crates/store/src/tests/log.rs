@@ -416,7 +416,8 @@ async fn a_flipped_bit_in_the_middle_of_the_log_is_refused() {
     let (file, at) = find_in_log(&image.path(), b"in the middle");
     flip_bit(&file, at);
     match image.try_open() {
-        Err(OpenError::LogDamaged { detail, .. }) => assert!(!detail.is_empty()),
+        // Other checks may notice the missing entries, but only the sector's checksum always does.
+        Err(OpenError::LogDamaged { detail, .. }) => assert!(detail.contains("sector"), "{detail}"),
         Err(other) => panic!("{other}"),
         Ok(reopened) => panic!("opened with {:?}", reopened.log.last_index()),
     }
