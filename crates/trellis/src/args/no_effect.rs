@@ -299,6 +299,7 @@ impl Fixture {
                 let name = serde_json::from_value(queue["name"].clone()).expect("a name");
                 let mut stats = read(&ShowStats::request(name, ()).encode().target);
                 stats["queue"]["oldest_age_s"].take();
+                stats["queue"]["last_failure"].take();
                 stats["queue"]["status"].take();
                 stats["queue"]["waiting"].take();
                 json!([stats["queue"], stats["totals"]])
