@@ -254,6 +254,7 @@ impl From<WriteReply> for CommandReply {
             WriteReply::Paused => Self::Paused,
             WriteReply::NotFound => Self::NotFound,
             WriteReply::OutOfMemory => Self::OutOfMemory,
+            WriteReply::DeadlineSoon => Self::DeadlineSoon,
         }
     }
 }

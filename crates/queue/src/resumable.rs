@@ -15,7 +15,7 @@ pub struct ResumableRow {
     pub owner: SessionOwner,
     /// The unacknowledged replies with the numbers of their writes, oldest first.
     pub replies: VecDeque<(u64, WriteReply)>,
-    /// The latest write, if it is a reserve.
+    /// The latest write, if it is a reserve whose reply is not in `replies`.
     pub reserve: Option<LatestReserve>,
 }
 
@@ -68,7 +68,7 @@ pub struct LatestReserve {
     pub from_sequence: u64,
 }
 
-/// The reply to a write other than a reserve. The variants are those of [`CommandReply`](crate::CommandReply).
+/// A recorded reply. The variants are those of [`CommandReply`](crate::CommandReply).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteReply {
     Inserted(JobId),
@@ -81,6 +81,8 @@ pub enum WriteReply {
     Paused,
     NotFound,
     OutOfMemory,
+    /// Only for a reserve that was blocked.
+    DeadlineSoon,
 }
 
 impl WriteReply {
@@ -98,6 +100,7 @@ impl WriteReply {
             Self::Paused => (8, 0),
             Self::NotFound => (9, 0),
             Self::OutOfMemory => (10, 0),
+            Self::DeadlineSoon => (11, 0),
         }
     }
 
@@ -114,6 +117,7 @@ impl WriteReply {
             8 => Self::Paused,
             9 => Self::NotFound,
             10 => Self::OutOfMemory,
+            11 => Self::DeadlineSoon,
             _ => return None,
         })
     }

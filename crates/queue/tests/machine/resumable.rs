@@ -368,6 +368,28 @@ fn a_blocked_or_revoked_reserve_is_left_to_be_repeated() {
 }
 
 #[test]
+fn a_blocked_reserve_keeps_its_deadline_soon_unless_the_node_repeats_it() {
+    for is_repeated in [false, true] {
+        let (mut fixture, old, new) = setup();
+        let job = reserve_one(&mut fixture, old);
+        let second_reserve = || numbered_with(KEY, 2, 2, reserve(&["mail"]));
+        assert_eq!(
+            fixture.submit(old, second_reserve()),
+            CommandStatus::Blocked
+        );
+
+        // The warning and the end of the TTR both fall into the outage.
+        fixture.at(61);
+        let expected = match is_repeated {
+            false => CommandReply::DeadlineSoon,
+            true => fixture.request(old, second_reserve()),
+        };
+        assert_eq!(resume(&mut fixture, new, with_job()), Ok(vec![expected]));
+        assert_eq!(fixture.job(job).reserves, 1 + u32::from(is_repeated));
+    }
+}
+
+#[test]
 fn a_reservation_that_was_taken_over_stays_with_its_new_holder() {
     let (mut fixture, old, new) = setup();
     let job = reserve_one(&mut fixture, old);

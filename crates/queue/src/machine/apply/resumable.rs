@@ -62,14 +62,35 @@ impl Machine {
             number: write.number,
             from_sequence,
         });
-        if record.reserve.is_none()
-            && let CommandStatus::Reply(reply) = &status
+        if record.reserve.is_some() {
+            // If the node has repeated a reserve, its earlier result no longer counts.
+            record
+                .replies
+                .pop_back_if(|(number, _)| *number == write.number);
+        } else if let CommandStatus::Reply(reply) = &status
             && let Some(reply) = WriteReply::recorded(reply)
         {
             record_reply(&mut record.replies, write.number, reply);
         }
         self.resumable.insert(record);
         status
+    }
+
+    /// Records that the blocked reserve of `session` has ended with `DEADLINE_SOON`. If the proxy repeated that reserve
+    /// after the deadline, the client would get its own job again without a warning.
+    pub(super) fn record_deadline_soon(&mut self, session: SessionId) {
+        let Some(key) = self.resumable.owned_by(session) else {
+            return;
+        };
+        let mut record = self.take_record(key, session);
+        if let Some(reserve) = record.reserve.take() {
+            record_reply(
+                &mut record.replies,
+                reserve.number,
+                WriteReply::DeadlineSoon,
+            );
+        }
+        self.resumable.insert(record);
     }
 
     /// Makes `session` the owner of a resumable session, and gives it the reservations and the unacknowledged replies.

@@ -78,7 +78,8 @@ impl Machine {
                 }
             }
             Timer::DeadlineSoon(session) => {
-                self.finish_blocked_reserve(session, CommandReply::DeadlineSoon, out)
+                self.record_deadline_soon(session);
+                self.finish_blocked_reserve(session, CommandReply::DeadlineSoon, out);
             }
             Timer::ReserveTimeout(session) => self.on_reserve_timeout(session, out),
             Timer::Refill(tube) => self.end_rate_limit_wait(tube),
