@@ -18,6 +18,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WATCHDOG: &str =
     r#"trap '' HUP INT TERM; read group || exit; read rest; kill -s KILL -- "-$group""#;
 
+/// Runs its argument once it has read an empty line, which the worker sends after it has informed the watchdog. A worker
+/// that dies before then leaves no command running.
+const START_WHEN_WATCHED: &str = r#"read -r trellis_start && exec sh -c "$1""#;
+
+/// Returns the command that runs a shell script in a [`ProcessGroup`]. Its standard input is a pipe.
+pub(super) fn shell_command(script: &str) -> Command {
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", START_WHEN_WATCHED, "sh", script])
+        .stdin(Stdio::piped());
+    command
+}
+
 /// A running command and its descendants.
 pub(super) struct ProcessGroup {
     pub(super) leader: Child,
@@ -27,6 +40,7 @@ pub(super) struct ProcessGroup {
 struct Watchdog(Child);
 
 impl ProcessGroup {
+    /// Starts a [`shell_command`].
     pub(super) fn spawn(command: &mut Command) -> io::Result<Self> {
         let watchdog = Command::new("sh")
             .args(["-c", WATCHDOG])
@@ -37,10 +51,9 @@ impl ProcessGroup {
             .process_group(0)
             .spawn();
         let mut watchdog = Watchdog(watchdog?);
-        let leader = command.process_group(0).spawn()?;
-        let line = format!("{}\n", leader.id());
-        let input = watchdog.0.stdin.as_mut();
-        let watched = input.map_or(Ok(()), |input| input.write_all(line.as_bytes()));
+        let mut leader = command.process_group(0).spawn()?;
+        let watched = write_line(&mut watchdog.0, &leader.id().to_string())
+            .and_then(|()| write_line(&mut leader, ""));
         let mut group = Self {
             leader,
             _watchdog: watchdog,
@@ -69,10 +82,34 @@ impl ProcessGroup {
     }
 }
 
+fn write_line(child: &mut Child, line: &str) -> io::Result<()> {
+    let input = child.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
+    input.write_all(format!("{line}\n").as_bytes())
+}
+
 impl Drop for Watchdog {
     /// Kills the watchdog before its input closes, so that it spares the background processes of a finished command.
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_starts_only_after_the_watchdog_knows_its_group() -> io::Result<()> {
+        let mut command = shell_command("echo started; cat");
+        command.stdout(Stdio::piped());
+
+        // The input closes at once, as it does when the worker dies.
+        assert_eq!(command.spawn()?.wait_with_output()?.stdout, b"");
+
+        let mut group = ProcessGroup::spawn(&mut command)?;
+        write_line(&mut group.leader, "body")?;
+        assert_eq!(group.leader.wait_with_output()?.stdout, b"started\nbody\n");
+        Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Read, Write},
-    process::{Command, ExitStatus, Stdio},
+    process::{ExitStatus, Stdio},
     sync::{Arc, Mutex, PoisonError},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -15,7 +15,10 @@ use trellis_api::{
 };
 use trellis_types::limits::ERROR_BYTES_MAX;
 
-use super::{process::ProcessGroup, shutdown::Shutdown};
+use super::{
+    process::{ProcessGroup, shell_command},
+    shutdown::Shutdown,
+};
 
 /// The time between SIGTERM and SIGKILL when the time limit is reached.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
@@ -57,13 +60,11 @@ impl Script {
             Ok(body) => body,
             Err(error) => return Outcome::Failed(format!("cannot read the body: {error}")),
         };
-        let mut command = Command::new("sh");
+        let mut command = shell_command(&self.command);
         command
-            .args(["-c", &self.command])
             .env("TRELLIS_QUEUE", queue)
             .env("TRELLIS_MESSAGE_ID", &message.id)
             .env("TRELLIS_ATTEMPT", message.attempt.to_string())
-            .stdin(Stdio::piped())
             .stderr(Stdio::piped());
         if let Some(trace) = message
             .labels
