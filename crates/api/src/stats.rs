@@ -18,7 +18,7 @@ pub struct Stats {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Counts, required = false)]
     pub totals: Option<Counts>,
-    /// Averages over the last five minutes. Omitted for a plain tube.
+    /// Averages over the current minute and the four before it. Omitted for a plain tube.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Rates, required = false)]
     pub per_minute: Option<Rates>,
@@ -127,7 +127,7 @@ pub struct Usage {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = f64, required = false)]
     pub price_per_million: Option<f64>,
-    /// Groups that did not respond, whose data is missing. Omitted if there are none.
+    /// Shards that did not respond, whose data is missing. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<u16>, required = false)]
     pub silent_groups: Vec<GroupId>,

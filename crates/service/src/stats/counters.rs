@@ -14,7 +14,7 @@ use super::series;
 use crate::{context::Context, local::StateView, queues::render};
 
 const KEYS_MAX: usize = 100;
-/// The number of minutes over which rates are averaged.
+/// The number of one-minute buckets over which rates are averaged.
 const RATE_WINDOW_MINUTES: u64 = 5;
 
 /// Returns the bucket number and the totals for each of the last `count` time buckets, oldest first and including the
@@ -79,7 +79,7 @@ pub(crate) async fn stats(
             .flatten()
             .map(|(_, totals)| counter(totals))
             .sum();
-        sum as f64 / RATE_WINDOW_MINUTES as f64
+        (sum as f64 / rate_window_minutes(now) * 10.0).round() / 10.0
     };
     let data_plane = cx.local.node()?.data_plane();
     let times = data_plane.queue_metrics(|metrics| metrics.recent(tube, now));
@@ -97,6 +97,12 @@ pub(crate) async fn stats(
         }),
         queue: render::queue(cx.local, cx.caller, &view, now),
     })
+}
+
+/// Returns the time that the buckets of a rate cover. The last one has only begun.
+fn rate_window_minutes(now: Timestamp) -> f64 {
+    let minute = Resolution::Minute.ms();
+    (RATE_WINDOW_MINUTES - 1) as f64 + (now.0 % minute) as f64 / minute as f64
 }
 
 fn percentiles(times: &Histogram) -> Option<Percentiles> {
@@ -186,5 +192,11 @@ mod tests {
             [(9, 3), (10, 0), (11, 0)],
             "later minutes have no events"
         );
+    }
+
+    #[test]
+    fn a_rate_counts_only_the_elapsed_part_of_the_current_minute() {
+        assert_eq!(rate_window_minutes(Timestamp(600_000)), 4.0);
+        assert_eq!(rate_window_minutes(Timestamp(645_000)), 4.75);
     }
 }
