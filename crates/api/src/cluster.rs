@@ -17,27 +17,27 @@ pub struct Cluster {
     pub not_ready: Vec<String>,
     /// The leader, if known.
     pub leader: Option<String>,
-    /// The nodes of its group.
+    /// The nodes of its shard.
     pub members: Vec<Member>,
     /// The memory of its shard. Omitted by earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Memory, required = false)]
     pub memory: Option<Memory>,
-    /// All groups (shards), by number. Omitted if there is only one.
+    /// All shards, by number. Omitted if there is only one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub groups: Vec<Group>,
 }
 
-/// A group of nodes (a shard).
+/// A shard.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Group {
-    /// The group number.
+    /// The shard number.
     #[schema(value_type = u16)]
     pub group: GroupId,
-    /// The queue names and prefix patterns assigned to it. Group 0 owns all others.
+    /// The queue names and prefix patterns assigned to it. Shard 0 owns all others.
     pub queues: Vec<String>,
-    /// Whether the group did not respond.
+    /// Whether the shard did not respond.
     pub silent: bool,
     /// Its leader, if known.
     pub leader: Option<String>,
@@ -95,9 +95,9 @@ pub struct Disk {
 /// The state of webhooks and schedules.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Outgoing {
-    /// `on` only if they are active in all groups that responded.
+    /// `on` only if they are active in all shards that responded.
     pub state: OutgoingState,
-    /// Groups that did not respond, whose data is missing. Omitted if there are none.
+    /// Shards that did not respond, whose data is missing. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<u16>, required = false)]
     pub silent_groups: Vec<GroupId>,

@@ -363,7 +363,7 @@ impl From<QueueError> for Problem {
             ),
             QueueError::WrongGroup => (
                 Code::QueueNotFound,
-                "the queue's name is being assigned to another group (see `trellis group list`): try again",
+                "the queue's name is being assigned to another shard (see `trellis group list`): try again",
             ),
             QueueError::KeyReused => (
                 Code::KeyReused,

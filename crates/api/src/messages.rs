@@ -265,7 +265,7 @@ pub struct InFlight {
     pub messages: Vec<Message>,
     /// Whether only the oldest 100,000 messages were examined.
     pub more: bool,
-    /// Groups that did not respond, whose data is missing. Omitted if there are none.
+    /// Shards that did not respond, whose data is missing. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<u16>, required = false)]
     pub silent_groups: Vec<GroupId>,

@@ -157,7 +157,7 @@ routes! {
 
     /// Validate a change without applying it
     ///
-    /// Checks values, permissions and group placement, and counts the messages that the change would discard. Neither the
+    /// Checks values, permissions and shard placement, and counts the messages that the change would discard. Neither the
     /// queue nor its dead-letter queue has to exist yet, so the dead-letter chain is not checked.
     PreviewQueue(TubeName, (), ProposedChange) -> Preview {
         post "/v1/queues/{queue}/preview", Admin on Queue at QueueOwner;

@@ -231,7 +231,7 @@ pub struct Schedules {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub next: Option<String>,
-    /// Groups that did not respond, whose data is missing. Omitted if there are none.
+    /// Shards that did not respond, whose data is missing. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<u16>, required = false)]
     pub silent_groups: Vec<GroupId>,

@@ -104,7 +104,7 @@ pub struct Workers {
     pub workers: Vec<ActiveWorker>,
     /// Whether the list is incomplete: it exceeds `limit`, or only 100,000 deliveries or watched tubes were examined.
     pub more: bool,
-    /// Groups that did not respond, whose data is missing. Omitted if there are none.
+    /// Shards that did not respond, whose data is missing. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<u16>, required = false)]
     pub silent_groups: Vec<GroupId>,

@@ -38,13 +38,13 @@ pub(crate) fn forward_problem(group: GroupId, error: ForwardError) -> Problem {
     match error {
         ForwardError::Unreachable => {
             let detail = format!(
-                "the request belongs to group {group}, and none of its nodes is serving requests"
+                "the request belongs to shard {group}, and none of its nodes is serving requests"
             );
             Problem::new(Code::NoMajority, detail)
         }
         ForwardError::Unsupported => {
             let detail =
-                format!("the request belongs to group {group}, whose nodes run an older version");
+                format!("the request belongs to shard {group}, whose nodes run an older version");
             Problem::new(Code::UpgradeUnfinished, detail)
         }
         ForwardError::OutcomeUnknown => command_problem(SubmitError::OutcomeUnknown),

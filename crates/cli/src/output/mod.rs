@@ -9,4 +9,4 @@ pub use table::align_columns;
 pub(crate) use text::{
     format_duration, format_milliseconds, one_line, setting_change, unreachable_groups_warning,
 };
-pub use text::{message_count, notice, print, value_text};
+pub use text::{job_count, message_count, notice, print, value_text};

@@ -18,6 +18,14 @@ pub fn message_count(messages: u64) -> String {
     }
 }
 
+/// Formats a count as `1 job` or `3 jobs`.
+pub fn job_count(jobs: u64) -> String {
+    match jobs {
+        1 => "1 job".to_owned(),
+        n => format!("{n} jobs"),
+    }
+}
+
 /// Formats the value of a setting or an enum, without quotes.
 pub fn value_text(value: &Value) -> String {
     match value {
@@ -73,9 +81,9 @@ pub(crate) fn unreachable_groups_warning(response: &Value) -> Option<String> {
     let suffix = "the results are incomplete";
     match &*groups {
         [] => None,
-        [one] => Some(format!("group {one} did not respond: {suffix}\n")),
+        [one] => Some(format!("shard {one} did not respond: {suffix}\n")),
         several => Some(format!(
-            "groups {} did not respond: {suffix}\n",
+            "shards {} did not respond: {suffix}\n",
             several.join(", ")
         )),
     }
@@ -97,7 +105,7 @@ mod tests {
         let warning = |groups| {
             unreachable_groups_warning(&json!({ "silent_groups": groups })).expect("a sentence")
         };
-        assert!(warning(json!([1])).starts_with("group 1 did not respond"));
-        assert!(warning(json!([1, 2])).starts_with("groups 1, 2 did not respond"));
+        assert!(warning(json!([1])).starts_with("shard 1 did not respond"));
+        assert!(warning(json!([1, 2])).starts_with("shards 1, 2 did not respond"));
     }
 }

@@ -192,9 +192,7 @@ pub(super) fn pause(pattern: &str, for_s: Option<u32>, args: &ApiArgs) -> Result
     };
     for queue in expand_pattern(&client, pattern)? {
         client.call(&PauseQueue::request(queue_name(&queue)?, Pause { for_s }))?;
-        print(&format!(
-            "{queue} is paused {end}; messages can still be sent\n"
-        ));
+        print(&format!("{queue} is paused {end}; only deliveries stop\n"));
     }
     Ok(())
 }

@@ -99,7 +99,7 @@ pub(super) async fn route_change(
     };
     let Some(hops_left) = request.hops_left.checked_sub(1) else {
         return Ok(change_reply(Err(AdminError::retryable(
-            "group 0 currently has no leader",
+            "shard 0 currently has no leader",
         ))));
     };
     let request = pb::GroupChangeRequest {
@@ -122,7 +122,7 @@ pub(super) async fn route_change(
         }
     }
     Ok(change_reply(Err(AdminError::retryable(format!(
-        "no node of group 0 responds at {}",
+        "no node of shard 0 responds at {}",
         addresses.join(", ")
     )))))
 }
@@ -132,7 +132,7 @@ async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> C
     let level = with_machine(context, Machine::feature_level).unwrap_or_default();
     if level < GROUPS_LEVEL {
         return Err(AdminError::permanent(
-            "some members of this cluster do not support groups: finish the upgrade first (`trellis upgrade finish`)",
+            "some members of this cluster do not support shards: finish the upgrade first (`trellis upgrade finish`)",
         ));
     }
     match change {
@@ -159,7 +159,7 @@ fn group_id(number: u32) -> Result<GroupId, AdminError> {
     let number = number.filter(|number| *number < limits::GROUPS_MAX);
     number.map(GroupId).ok_or_else(|| {
         AdminError::permanent(format!(
-            "group numbers range from 0 to {}",
+            "shard numbers range from 0 to {}",
             limits::GROUPS_MAX - 1
         ))
     })
@@ -177,13 +177,13 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     {
         return Err(AdminError::permanent(match existing.number {
             GroupId(0) => {
-                format!("{address} is a node of group 0; a new group must be a separate cluster")
+                format!("{address} is a node of shard 0; a new shard must be a separate cluster")
             }
             number if existing.addresses.is_empty() => format!(
-                "{address} is a node of the removed group {number}, which cannot be added again: restart its nodes \
+                "{address} is a node of the removed shard {number}, which cannot be added again: restart its nodes \
                  with empty data directories"
             ),
-            number => format!("{address} is already a node of group {number}"),
+            number => format!("{address} is already a node of shard {number}"),
         }));
     }
     if target.routing_version > 0 {
@@ -194,7 +194,7 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     }
     if !target.is_fresh {
         return Err(AdminError::permanent(format!(
-            "the cluster at {address} has or had jobs whose IDs clients may know: a new group must start with empty \
+            "the cluster at {address} has or had jobs whose IDs clients may know: a new shard must start with empty \
              data directories"
         )));
     }
@@ -213,7 +213,7 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     // disconnected.
     tokio::time::sleep(RECONNECT_GRACE + Duration::from_millis(500)).await;
     Ok(format!(
-        "added group {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"
+        "added shard {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"
     ))
 }
 
@@ -223,20 +223,20 @@ async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult 
     let existing = table.group(number).filter(|_| number != GroupId(0));
     let Some(entry) = existing.filter(|group| !group.addresses.is_empty()) else {
         return Err(AdminError::permanent(match number {
-            GroupId(0) => "group 0 stores the routing table and cannot be removed".to_owned(),
-            _ => format!("group {number} does not exist"),
+            GroupId(0) => "shard 0 stores the routing table and cannot be removed".to_owned(),
+            _ => format!("shard {number} does not exist"),
         }));
     };
     if let Some(rule) = table.rules().find(|rule| rule.to.contains(&number)) {
         return Err(AdminError::permanent(format!(
-            "{} belongs to group {number}: assign it to another group first",
+            "{} belongs to shard {number}: assign it to another shard first",
             rule.pattern
         )));
     }
     let target = rollout::adopt_in_group(context, entry, None).await?;
     if target.jobs > 0 {
         return Err(AdminError::permanent(format!(
-            "group {number} has {} jobs; let workers finish them first",
+            "shard {number} still has jobs ({}); let workers finish them first",
             target.jobs
         )));
     }
@@ -246,7 +246,7 @@ async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult 
         group.addresses.clear();
     }
     commit_table(context, &table, groups, rules(&table)).await?;
-    Ok(format!("removed group {number}; its nodes can be stopped"))
+    Ok(format!("removed shard {number}; its nodes can be stopped"))
 }
 
 /// Assigns the tubes that match `pattern` to the groups in `to`. An empty `to` removes the rule, so that the other
@@ -289,7 +289,7 @@ async fn place(
     };
     if !to.iter().all(exists) {
         return Err(AdminError::permanent(
-            "the group does not exist; see `trellis group list`",
+            "the shard does not exist; see `trellis group list`",
         ));
     }
     let mut rules = rules(&table);
@@ -330,7 +330,7 @@ async fn place(
 fn format_groups(groups: &[GroupId]) -> String {
     let numbers: Vec<String> = groups.iter().map(ToString::to_string).collect();
     match &*numbers {
-        [one] => format!("group {one}"),
-        several => format!("groups {}", several.join(", ")),
+        [one] => format!("shard {one}"),
+        several => format!("shards {}", several.join(", ")),
     }
 }

@@ -29,10 +29,10 @@ pub(super) async fn replace(
     let local_group = with_machine(context, Machine::group).unwrap_or_default();
     if number == local_group {
         return Err(AdminError::permanent(format!(
-            "this node belongs to group {number}: send the command to a node of another group{}",
+            "this node belongs to shard {number}: send the command to a node of another shard{}",
             match number {
                 GroupId(0) =>
-                    ", and repeat it for every other group, because each has recorded the identity of group 0",
+                    ", and repeat it for every other shard, because each has recorded the identity of shard 0",
                 _ => "",
             }
         )));
@@ -71,7 +71,7 @@ pub(super) async fn replace(
         let proposed = propose(context, commands.collect()).await;
         proposed.map_err(AdminError::retryable)?;
     }
-    let done = format!("group {local_group} now uses the cluster at {address} as group {number}");
+    let done = format!("shard {local_group} now uses the cluster at {address} as shard {number}");
     if number == GroupId(0) {
         if groups != table.groups {
             commit_table(context, &table, groups, rules(&table)).await?;
@@ -140,9 +140,9 @@ fn check_copy(
     let entry = table.group(number);
     let reason = if target.group != u32::from(number.0) {
         match entry {
-            None => format!("cannot replace group {number}: it does not exist"),
+            None => format!("cannot replace shard {number}: it does not exist"),
             Some(_) => format!(
-                "the cluster at {address} is group {}, not a copy of group {number}: restore a backup of the group \
+                "the cluster at {address} is shard {}, not a copy of shard {number}: restore a backup of the shard \
                  that you are replacing, or pass --empty to start it again without its jobs",
                 target.group
             ),
@@ -174,7 +174,7 @@ fn check_empty_replacement(
         .group(number)
         .is_none_or(|entry| entry.addresses.is_empty())
     {
-        format!("cannot replace group {number}: it does not exist")
+        format!("cannot replace shard {number}: it does not exist")
     } else if !target.is_fresh || target.routing_version > 0 {
         format!("the cluster at {address} is not empty: it has or had jobs, or is a shard")
     } else {

@@ -75,7 +75,7 @@ pub(super) async fn send_adopt(
         }
         Ok(Err(status)) => {
             return Err(AdminError::retryable(format!(
-                "no node of a group responds at {address}: {}; expected a peer address (port 11301 by default)",
+                "no node of a shard responds at {address}: {}; expected a peer address (port 11301 by default)",
                 status.message()
             )));
         }
@@ -115,7 +115,7 @@ pub(super) async fn adopt_in_group(
             // The group has rejected the request, so its other nodes would do the same.
             Err(error) => {
                 return Err(AdminError::permanent(format!(
-                    "group {}: {error}",
+                    "shard {}: {error}",
                     group.number
                 )));
             }
@@ -123,7 +123,7 @@ pub(super) async fn adopt_in_group(
         }
     }
     Err(AdminError::retryable(format!(
-        "group {} does not respond: {last_error}",
+        "shard {} does not respond: {last_error}",
         group.number
     )))
 }
@@ -136,7 +136,7 @@ pub(super) async fn serve_adopt(
 ) -> Result<pb::AdoptReply, Status> {
     if context.leader_term().is_none() {
         let Some((_, address)) = forward_target(context, request.hops_left) else {
-            return Err(Status::unavailable("this group currently has no leader"));
+            return Err(Status::unavailable("this shard currently has no leader"));
         };
         let hops_left = request.hops_left.saturating_sub(1);
         let request = pb::AdoptRequest {
@@ -149,7 +149,7 @@ pub(super) async fn serve_adopt(
     if let Some(table) = request.table {
         let number = u16::try_from(request.group)
             .map(GroupId)
-            .map_err(|_| Status::invalid_argument("invalid group number"))?;
+            .map_err(|_| Status::invalid_argument("invalid shard number"))?;
         if let Err(error) =
             install_table(context, number, decode_table(table)?, request.skip_ids).await
         {
@@ -236,12 +236,12 @@ async fn install_table(
     };
     if level < 2 {
         return Err(AdminError::permanent(
-            "some members of that cluster do not support groups: finish its upgrade first",
+            "some members of that cluster do not support shards: finish its upgrade first",
         ));
     }
     if is_new && !is_fresh {
         return Err(AdminError::permanent(
-            "that cluster has or had jobs: a new group must start with empty data directories",
+            "that cluster has or had jobs: a new shard must start with empty data directories",
         ));
     }
     // A cluster that starts with empty disks at a lost group's addresses must not take that group's place unnoticed.
@@ -279,7 +279,7 @@ async fn placement_error(context: &ClusterContext, table: &RoutingTable) -> Opti
     for (group, reply) in groups.iter().zip(replies) {
         let group_error = match reply {
             Ok(reply) if !has_table(&reply, table) => Some(AdminError::retryable(format!(
-                "group {} has not accepted the routing table yet",
+                "shard {} has not accepted the routing table yet",
                 group.number
             ))),
             Ok(reply) => reply.misplaced.map(|misplaced| {
@@ -365,11 +365,11 @@ fn misplaced_tube_error(tube: &MisplacedTube, group: GroupId) -> AdminError {
     } = tube;
     AdminError::permanent(match is_queue {
         true => format!(
-            "{name} is a queue in group {group}, and queues cannot be moved: when it is empty, delete it (`trellis \
+            "{name} is a queue in shard {group}, and queues cannot be moved: when it is empty, delete it (`trellis \
              queues delete {name}`), place it, and create it again"
         ),
         false => format!(
-            "{name} has {jobs} job{} in group {group}, and jobs cannot be moved: let workers finish them or delete \
+            "{name} has {jobs} job{} in shard {group}, and jobs cannot be moved: let workers finish them or delete \
              them (`trellis tubes clear {name}`), then place the tube again",
             if *jobs == 1 { "" } else { "s" }
         ),

@@ -95,7 +95,7 @@ impl TokenCache {
                 && !self.contact.is_recent(local.is_serving())
             {
                 let detail =
-                    "cannot verify the token: this node has no contact with a majority of group 0";
+                    "cannot verify the token: this node has no contact with a majority of shard 0";
                 return Err(Problem::new(Code::NotServing, detail));
             }
             // Check the group again: a new node may have learned during the lookup that it is not in the token group.

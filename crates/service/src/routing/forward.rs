@@ -183,7 +183,7 @@ impl Forwarding<'_> {
             && response.body().is_empty()
             && self.raw.method != Method::HEAD
         {
-            let detail = format!("group {group} runs an older version without this endpoint");
+            let detail = format!("shard {group} runs an older version without this endpoint");
             return Ok((Problem::new(Code::RouteNotFound, detail).into(), version));
         }
         Ok((response, version))

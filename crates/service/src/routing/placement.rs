@@ -30,8 +30,8 @@ pub fn check_same_group(
         return Ok(());
     }
     let detail = format!(
-        "{queue} belongs to group {queue_group} and {other} to group {other_group}, but messages cannot move between groups: \
-         delete the empty queue, assign its name to the other's group (`trellis tubes place`), and create it again"
+        "{queue} belongs to shard {queue_group} and {other} to shard {other_group}, but messages cannot move between shards: \
+         delete the empty queue, assign its name to the other's shard (`trellis tubes place`), and create it again"
     );
     Err(Problem::contradiction(field, &detail))
 }
@@ -40,7 +40,7 @@ pub fn check_same_group(
 pub fn check_owner(local: &LocalQueues, queue: &TubeName) -> Result<(), String> {
     match remote_owner(local, queue) {
         Some(group) => Err(format!(
-            "the queue {queue} belongs to group {group}: connect to a node of that group"
+            "the queue {queue} belongs to shard {group}: connect to a node of that shard"
         )),
         None => Ok(()),
     }

@@ -84,7 +84,7 @@ async fn check_unique(
             None => unavailable = Some(group),
             Some(true) => {
                 let detail = format!(
-                    "schedule {name:?} already exists in group {group}, but {queue} belongs to group {owner}: \
+                    "schedule {name:?} already exists in shard {group}, but {queue} belongs to shard {owner}: \
                      delete the existing schedule first"
                 );
                 return Err(Problem::new(Code::Conflict, detail).with_field("queue"));
@@ -98,8 +98,8 @@ async fn check_unique(
         && exists_in(call, name, owner).await != Some(true)
     {
         let detail = format!(
-            "group {group} is unreachable and may have a schedule {name:?}: nothing was changed; retry when the \
-             group is available"
+            "shard {group} is unreachable and may have a schedule {name:?}: nothing was changed; retry when the \
+             shard is available"
         );
         return Err(Problem::new(Code::NoMajority, detail));
     }

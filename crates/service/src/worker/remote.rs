@@ -151,7 +151,7 @@ impl RemoteSessions {
             Some(true) => Ok(()),
             _ => {
                 let detail = format!(
-                    "group {to} cannot accept more frames from this worker at the moment: send the frame again"
+                    "shard {to} cannot accept more frames from this worker at the moment: send the frame again"
                 );
                 Err(Problem::new(Code::NotServing, detail))
             }

@@ -113,7 +113,7 @@ fn a_frontend_that_cannot_forward_learns_the_owning_group() {
     let queue = near.create_queue("far");
     assert_eq!(check_owner(far.service.local(), &queue), Ok(()));
     let error = check_owner(near.service.local(), &queue).expect_err("another group");
-    assert!(error.contains("group 1"), "{error}");
+    assert!(error.contains("shard 1"), "{error}");
 }
 
 #[test]

@@ -71,7 +71,7 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
         // Fail if a group is missing, because a partial list would make tools believe that queues were deleted.
         let unavailable = || {
             Kind::ServiceUnavailable.error(format!(
-                "group {group} did not respond, or runs an earlier release"
+                "shard {group} did not respond, or runs an earlier release"
             ))
         };
         names.extend(found.ok_or_else(unavailable)?);

@@ -87,7 +87,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("token revoke missing", "no token"),
     ("queues purge work --label nonsense", "nonsense"),
     ("tubes clear work --label nonsense", "nonsense"),
-    ("tubes place work --group 7", "group"),
+    ("tubes place work --group 7", "shard"),
     ("tubes unplace a*b", "a*b"),
     (
         "worker --queue work --queue missing --exec true",
@@ -112,7 +112,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("schedules remove missing", "schedule_not_found"),
     ("member remove missing", "missing"),
     ("member transfer-leader missing", "missing"),
-    ("group remove 7", "group"),
+    ("group remove 7", "shard 7"),
     ("import --backup missing --to $NODE", "missing"),
     ("export missing --binlog fresh", "missing"),
     ("backup save missing/file", "missing"),

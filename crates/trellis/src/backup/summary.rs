@@ -1,6 +1,7 @@
 //! Describes a backup as JSON, and formats that description as text.
 
 use serde_json::{Value, json};
+use trellis_cli::output::job_count;
 use trellis_rpc::{ClusterId, pb};
 use trellis_store::BackupLineage;
 use trellis_types::NodeId;
@@ -64,7 +65,8 @@ pub(crate) fn format_info(report: &Value) -> String {
         .map_or("unknown".to_owned(), |group| group.to_string());
     let jobs = match report["jobs"].as_u64() {
         Some(jobs) => format!(
-            "{jobs} jobs: {} ready, {} reserved, {} delayed, {} buried; {} bytes of bodies",
+            "{}: {} ready, {} reserved, {} delayed, {} buried; {} bytes of bodies",
+            job_count(jobs),
             report["ready"],
             report["reserved"],
             report["delayed"],
@@ -89,8 +91,8 @@ pub(crate) fn format_info(report: &Value) -> String {
 /// Formats the report of `backup save`, including the old backups that it deleted.
 pub(crate) fn format_saved(report: &Value) -> String {
     let mut text = format!(
-        "{} jobs saved to {} in {} s ({} MiB)\n",
-        report["jobs"],
+        "{} saved to {} in {} s ({} MiB)\n",
+        job_count(report["jobs"].as_u64().unwrap_or_default()),
         report["file"].as_str().unwrap_or_default(),
         report["seconds"],
         report["bytes"].as_u64().unwrap_or_default() >> 20,

@@ -8,7 +8,10 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use trellis_cli::{client::Client, output::print};
+use trellis_cli::{
+    client::Client,
+    output::{job_count, print},
+};
 use trellis_store::{BackupError, BackupReader};
 use trellis_types::GroupId;
 
@@ -204,8 +207,8 @@ fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
         backup_failure(&name, &error)
     })?;
     let summary = format!(
-        "copied {} jobs from {name} to {}\n",
-        reader.jobs(),
+        "copied {} from {name} to {}\n",
+        job_count(reader.jobs()),
         target.name()
     );
     match target.finish()? {

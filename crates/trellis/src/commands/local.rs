@@ -332,7 +332,7 @@ impl LocalCluster {
         tokio::spawn(async move {
             let setup = tokio::task::spawn_blocking(move || {
                 groups::connect(&first_nodes)
-                    .map_err(|reason| format!("cannot connect the groups: {reason}"))?;
+                    .map_err(|reason| format!("cannot connect the shards: {reason}"))?;
                 file.map_or(Ok(()), |file| project::apply(&file, first_nodes[0].api))
             });
             let result = setup.await.unwrap_or_else(|error| Err(error.to_string()));

@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use trellis_cli::output::print;
+use trellis_cli::output::{job_count, print};
 use trellis_consensus::{Member, Position};
 use trellis_node::cluster::SurveyResponse;
 use trellis_store::{OfflineReplica, OpenError, StoreOptions};
@@ -247,11 +247,11 @@ fn build_report(survivor: &OfflineReplica, cluster: &str, responses: &PeerRespon
 fn format_report(report: &Value, dir: &Path) -> String {
     let text = |key: &str| report[key].as_str().unwrap_or_default();
     let mut lines = format!(
-        "{} of cluster {} has {} jobs: {} ready, {} reserved, {} delayed, {} buried\n\
+        "{} of cluster {} has {}: {} ready, {} reserved, {} delayed, {} buried\n\
          its log ends with {} (term/index), written about {}\n",
         text("name"),
         text("cluster"),
-        report["jobs"],
+        job_count(report["jobs"].as_u64().unwrap_or_default()),
         report["ready"],
         report["reserved"],
         report["delayed"],

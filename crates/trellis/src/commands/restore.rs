@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::json;
-use trellis_cli::output::print;
+use trellis_cli::output::{job_count, print};
 use trellis_store::{BackupReader, NewNode, RestoreError, StoreOptions, contains_node, restore};
 
 use crate::{
@@ -95,9 +95,9 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
         return Ok(());
     }
     print(&format!(
-        "restored {} jobs to {} as cluster {}: start {} with `trellis serve` and the same settings, and the other \
+        "restored {} to {} as cluster {}: start {} with `trellis serve` and the same settings, and the other \
          nodes with empty directories\n",
-        restored.jobs,
+        job_count(restored.jobs),
         dir.display(),
         restored.cluster,
         settings.name,

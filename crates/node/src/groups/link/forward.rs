@@ -68,10 +68,10 @@ pub type RemoteWorker = (
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     /// No node of the group is reachable and serving. The request was not executed.
-    #[error("no node of that group responds")]
+    #[error("no node of that shard responds")]
     Unreachable,
     /// The group runs a version that does not accept forwarded requests. The request was not executed.
-    #[error("the nodes of that group run an older version")]
+    #[error("the nodes of that shard run an older version")]
     Unsupported,
     /// The request may or may not have been executed.
     #[error("the outcome is unknown")]

@@ -209,7 +209,7 @@ impl RestorePlan {
             match preview(&self.api, name.as_str(), &link, false) {
                 Ok(_) => {}
                 Err(error) if error.has_code(Code::Contradiction) => self.warnings.push(format!(
-                    "{name}: dead letters cannot be redriven to {source}, which is in another group"
+                    "{name}: dead letters cannot be redriven to {source}, which is in another shard"
                 )),
                 Err(error) => return Err(error.failure),
             }
