@@ -1,5 +1,6 @@
 """Schemathesis hooks for `make api-check`."""
 
+import base64
 from typing import Any
 
 import schemathesis
@@ -19,8 +20,26 @@ def exceeds_only_in_bytes(value: object, field: str = "") -> bool:
     return False
 
 
+def is_base64(text: str) -> bool:
+    try:
+        return base64.b64encode(base64.b64decode(text)).decode() == text
+    except ValueError:
+        return False
+
+
+def has_undecodable_attribute(value: object) -> bool:
+    """Whether `value` has a binary attribute that is not base64. The document states that rule only in words."""
+    if isinstance(value, list):
+        return any(has_undecodable_attribute(item) for item in value)
+    if not isinstance(value, dict):
+        return False
+    if str(value.get("type")).startswith("Binary") and isinstance(value.get("value"), str):
+        return not is_base64(value["value"])
+    return any(has_undecodable_attribute(item) for item in value.values())
+
+
 def filter_case(_context: object, case: Any) -> bool:
-    return not exceeds_only_in_bytes(case.body)
+    return not exceeds_only_in_bytes(case.body) and not has_undecodable_attribute(case.body)
 
 
 schemathesis.hook(filter_case)

@@ -40,6 +40,7 @@ pub struct SqsMetadata {
 pub struct MessageAttribute {
     /// `String`, `Number` or `Binary`, with an optional suffix.
     #[serde(rename = "type")]
+    #[schema(pattern = "^(String|Number|Binary)(\\.[\\s\\S]*)?$")]
     pub data_type: String,
     /// The value; in base64 if the type is `Binary`.
     pub value: String,
