@@ -198,9 +198,9 @@ def test_messages_cannot_leave_their_group(route: Route) -> None:
     assert refusal(sqs, "get_queue_url", QueueName=route.name) == MISSING
     create(sqs, dead)
     url = create(sqs, route.name, RedrivePolicy=redrive_policy(dead))
-    with pytest.raises(ClientError, match=r"InvalidParameterValue.*group"):
+    with pytest.raises(ClientError, match=r"InvalidParameterValue.*shard"):
         sqs.set_queue_attributes(QueueUrl=url, Attributes=across)
-    with pytest.raises(ClientError, match=r"InvalidParameterValue.*group"):
+    with pytest.raises(ClientError, match=r"InvalidParameterValue.*shard"):
         sqs.start_message_move_task(SourceArn=arn(dead), DestinationArn=arn(route.name_at_entry))
 
 
