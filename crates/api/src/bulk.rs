@@ -48,6 +48,11 @@ pub struct Selection {
     pub expires_at: String,
 }
 
+/// A message ID, with or without `msg_`, or the UUID that SQS clients see.
+#[derive(ToSchema)]
+#[schema(pattern = "^((msg_)?[0-9]{1,19}|[0-9a-f]{8}-[0-9a-f]{4}(-8[0-9a-f]{3}){2}-[0-9a-f]{12})$")]
+struct MessageIdSchema(#[expect(dead_code, reason = "only describes a schema")] String);
+
 /// An action on messages. Specify exactly one of `selection`, `ids` and `all`.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -68,7 +73,7 @@ pub struct Action {
         deserialize_with = "present",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schema(value_type = Vec<String>, required = false, max_items = 250)]
+    #[schema(value_type = Vec<MessageIdSchema>, inline, required = false, max_items = 250)]
     pub ids: Option<Vec<String>>,
     /// All dead messages, for `retry` and `redrive`.
     #[serde(default)]
