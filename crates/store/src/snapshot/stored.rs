@@ -12,6 +12,7 @@ use trellis_consensus::{Membership, Position, Snapshot, SnapshotFile};
 
 use super::manifest::Manifest;
 use crate::failure::FailureLatch;
+use crate::state::verify_checksums;
 
 /// A complete snapshot on disk. After [`Self::retire`], dropping the last reference deletes its directory.
 pub(crate) struct StoredSnapshot {
@@ -21,6 +22,8 @@ pub(crate) struct StoredSnapshot {
     failure: FailureLatch,
     /// The progress of the latest sequential read of a file, for [`Self::verify_chunk`].
     progress: Mutex<ReadProgress>,
+    /// Whether [`Self::verify_values`] has succeeded. It is locked while that runs.
+    are_values_verified: Mutex<bool>,
 }
 
 /// The position in a file that is read from start to end, and the checksum up to there.
@@ -39,7 +42,24 @@ impl StoredSnapshot {
             obsolete: AtomicBool::new(false),
             failure: failure.clone(),
             progress: Mutex::default(),
+            are_values_verified: Mutex::new(false),
         }
+    }
+
+    /// Verifies RocksDB's own checksums once, before the first chunk is sent.
+    ///
+    /// A file that was damaged before the snapshot was built matches the manifest. Sending it would replace the
+    /// receiver's intact copy of those jobs. If this takes longer than the receiver waits, a later transfer proceeds.
+    fn verify_values(&self) -> io::Result<()> {
+        let mut is_verified = self.are_values_verified.lock();
+        if !*is_verified {
+            verify_checksums(&data_path_of(&self.dir)).map_err(|error| {
+                let action = format_args!("cannot read the snapshot in {}", self.dir.display());
+                self.failure.stop_on_error(action, &error)
+            })?;
+            *is_verified = true;
+        }
+        Ok(())
     }
 
     /// Verifies the checksum of a file while it is sent from start to end. Chunks that are out of sequence are ignored.
@@ -151,6 +171,7 @@ impl Snapshot for StoredSnapshot {
                 format!("the snapshot has no file {name:?}"),
             ));
         };
+        self.verify_values()?;
         let remaining = file.len.saturating_sub(offset);
         let len = len.min(usize::try_from(remaining).unwrap_or(usize::MAX));
         let mut buffer = BytesMut::zeroed(len);

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use rocksdb::{DB, IteratorMode, ReadOptions};
+use rocksdb::{DB, IteratorMode, Options, ReadOptions};
 use trellis_consensus::{LoadedState, Membership, Position, UnsupportedLevelError};
 use trellis_queue::{Machine, Row};
 use trellis_rpc::codec::decode_row;
@@ -24,6 +24,29 @@ const READ_ONLY_OPEN_FILES_MAX: i32 = 64;
 /// `InvalidData` if the state is damaged.
 pub(crate) fn verify_state(path: &Path) -> io::Result<()> {
     load_state(&open_read_only(path)?).map(drop)
+}
+
+/// Reads every value of the state in the directory `path`, including bodies and history, so that RocksDB verifies their
+/// checksums. Unlike [`verify_state`], it needs no memory for the state.
+///
+/// # Errors
+///
+/// `InvalidData` if a file is damaged.
+pub(crate) fn verify_checksums(path: &Path) -> io::Result<()> {
+    let options = read_only_options();
+    let names = DB::list_cf(&options, path).map_err(rocks::open_error)?;
+    let db = DB::open_cf_for_read_only(&options, path, &names, false).map_err(rocks::open_error)?;
+    for name in &names {
+        let mut read_options = ReadOptions::default();
+        read_options.fill_cache(false);
+        let mut values = db.raw_iterator_cf_opt(&rocks::family(&db, name)?, read_options);
+        values.seek_to_first();
+        while values.valid() {
+            values.next();
+        }
+        values.status().map_err(rocks::io_error)?;
+    }
+    Ok(())
 }
 
 /// Like [`verify_state`], but calls `inspect` while the database is still open.
@@ -49,10 +72,15 @@ pub(crate) fn read_position_at(path: &Path) -> io::Result<(Position, Membership)
 }
 
 fn open_read_only(path: &Path) -> io::Result<DB> {
+    DB::open_cf_for_read_only(&read_only_options(), path, FAMILIES, false)
+        .map_err(rocks::open_error)
+}
+
+fn read_only_options() -> Options {
     let (mut db_options, _) = rocks::instance_options();
     // By default RocksDB opens all tables at once, and a large state would exceed the process's limit of open files.
     db_options.set_max_open_files(READ_ONLY_OPEN_FILES_MAX);
-    DB::open_cf_for_read_only(&db_options, path, FAMILIES, false).map_err(rocks::open_error)
+    db_options
 }
 
 pub(super) fn load_state(db: &DB) -> io::Result<LoadedState> {

@@ -60,5 +60,5 @@ pub(crate) use current_file::CurrentFile;
 pub(crate) use generation::Generation;
 #[cfg(test)]
 pub(crate) use loading::verify_state_and_inspect;
-pub(crate) use loading::{read_position_at, verify_state};
+pub(crate) use loading::{read_position_at, verify_checksums, verify_state};
 pub(crate) use window::WriteWindow;

@@ -155,8 +155,7 @@ fn a_snapshot_damaged_on_the_senders_disk_is_refused() {
     assert_eq!(rejection.err().unwrap().kind(), io::ErrorKind::InvalidData);
 }
 
-/// The transfer's checksums are valid in this case. The sender detects damage only in the data that it reads to find
-/// the snapshot's position. The receiver loads all rows.
+/// The transfer's checksums are valid in this case. The sender detects the damage when it builds or sends the snapshot.
 #[test]
 fn a_snapshot_damaged_before_checksumming_is_rejected() {
     let target = window_per_entry_dir();
@@ -169,7 +168,7 @@ fn a_snapshot_damaged_before_checksumming_is_rejected() {
         damage_table_of(&node, &source, family);
         let building = node.begin_snapshot();
         let Ok(snapshot) = node.block_on(building) else {
-            detections.push((family, "by the sender"));
+            detections.push((family, "while building"));
             continue;
         };
         let rejection = send(snapshot.as_ref(), other.store.state.as_ref(), |_, _| {});
@@ -177,11 +176,11 @@ fn a_snapshot_damaged_before_checksumming_is_rejected() {
             panic!("a snapshot with damaged {family} was accepted");
         };
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{family}");
-        detections.push((family, "by the receiver"));
+        detections.push((family, "while sending"));
     }
     assert!(
-        detections.contains(&("jobs", "by the receiver")),
-        "nothing got as far as the receiver: {detections:?}"
+        detections.contains(&("jobs", "while sending")),
+        "nothing got as far as the transfer: {detections:?}"
     );
     assert_eq!(
         target.failures(),
@@ -194,19 +193,33 @@ fn a_snapshot_damaged_before_checksumming_is_rejected() {
     assert_eq!(Replica::load(target.open()).machine.digest(), digest);
 }
 
-/// Verifying all bodies would take as long as sending them, so a body is verified only when it is read.
+/// The receiver reads no bodies, and the transfer's checksums are valid, so only the sender can detect this.
 #[test]
-fn a_snapshot_with_a_damaged_body_is_accepted() {
-    let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
-    let node = populated_replica(&source);
-    damage_table_of(&node, &source, "bodies");
-    let snapshot = node.snapshot();
-    let other = Replica::new(&target);
-    let received = send(snapshot.as_ref(), other.store.state.as_ref(), |_, _| {}).unwrap();
-    let installed = install(&other, received, snapshot.position()).unwrap();
-    assert_eq!(installed.machine.digest(), node.machine.digest());
-    installed.machine.check().unwrap();
-    assert_eq!(target.failures(), [""; 0]);
+fn a_node_with_a_damaged_body_stops_instead_of_sending_it() {
+    for is_in_blob_file in [false, true] {
+        let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
+        let mut node = populated_replica(&source);
+        if is_in_blob_file {
+            node.put("large ".repeat(5_000));
+            node.write_all();
+            node.store.state.flush();
+            let state = source.path().join("state/1");
+            let names = file_names(&state);
+            let blob = names.iter().find(|name| name.ends_with(".blob")).unwrap();
+            let mut bytes = fs::read(state.join(blob)).unwrap();
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 1;
+            fs::write(state.join(blob), bytes).unwrap();
+        } else {
+            damage_table_of(&node, &source, "bodies");
+        }
+        let snapshot = node.snapshot();
+        let other = Replica::new(&target);
+        let rejection = send(snapshot.as_ref(), other.store.state.as_ref(), |_, _| {});
+        assert_eq!(rejection.err().unwrap().kind(), io::ErrorKind::InvalidData);
+        assert!(source.failures()[0].contains("cannot read the snapshot"));
+        assert_eq!(target.failures(), [""; 0]);
+    }
 }
 
 /// Flushes the state, and flips a bit in the table file of `family`. File numbers vary between runs, so RocksDB is
