@@ -19,7 +19,7 @@ use trellis_queue::{
     Batch, BatchStatus, Command, CommandReply, CommandStatus, Entry, EntryContent, Event, JobState,
     LeaderCommand, Machine, Outcome, Row,
 };
-use trellis_types::{IncarnationId, JobId, SessionId};
+use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId};
 
 use super::setup::{NO_CONNECTION, ScriptCommand, Setup, TIMEOUT_BASE, TIMEOUT_STEP};
 
@@ -64,6 +64,8 @@ struct SessionRecord {
     pending_claim: Option<usize>,
     /// The reserves that got `TIMED_OUT` without a log entry.
     unlogged_polls: BTreeSet<usize>,
+    /// The client has half-closed, so its reserves may be submitted with a timeout of zero.
+    half_closed: bool,
     closed: bool,
 }
 
@@ -104,9 +106,21 @@ impl InvariantChecker {
                 taken_over: BTreeMap::new(),
                 pending_claim: None,
                 unlogged_polls: BTreeSet::new(),
+                half_closed: false,
                 closed: false,
             },
         );
+    }
+
+    /// Records that a client has half-closed its current connection.
+    pub(crate) fn on_half_closed(&mut self, node: usize, client: usize, connection: ConnectionId) {
+        let mut sessions = self.sessions.iter_mut().rev();
+        let current = sessions.find(|(id, record)| {
+            (id.connection, record.node, record.client) == (connection, node, client)
+        });
+        if let Some((_, record)) = current {
+            record.half_closed = true;
+        }
     }
 
     /// Checks a committed entry and the state of `machine` after it. The first `timer_events` events of `outcome` were
@@ -481,7 +495,8 @@ impl SessionRecord {
                 match (timeout + TIMEOUT_STEP - 1).checked_sub(TIMEOUT_BASE) {
                     Some(index) => usize::try_from(index / TIMEOUT_STEP).ok(),
                     None => find_next(&|scripted| {
-                        matches!(scripted, ScriptCommand::Poll | ScriptCommand::Reserve)
+                        scripted == ScriptCommand::Poll
+                            || (self.half_closed && scripted == ScriptCommand::Reserve)
                     }),
                 }
             }

@@ -206,6 +206,7 @@ impl World {
         }
         client_state.half_closed = true;
         client_state.input_ended = input_ended;
+        Arc::make_mut(&mut self.checker).on_half_closed(node, client, id);
         match input_ended {
             true => table.on_input_ended(id, node_state.now),
             false => table.on_hang_up(id, node_state.now),

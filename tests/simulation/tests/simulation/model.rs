@@ -41,6 +41,14 @@ fn random_walks_find_no_violation() {
     assert_eq!(result.walks, 5_000);
 }
 
+/// A poll that is applied while an earlier reserve is revoked must not be taken for a repetition of that reserve.
+#[test]
+fn a_poll_is_told_apart_from_a_revoked_reserve() {
+    if let Some((_, violation)) = walk(84_050, None, 1, TIME_LIMIT).violation {
+        panic!("{violation}");
+    }
+}
+
 #[test]
 fn a_seed_reproduces_its_walk() {
     let steps = || walk(4_711, None, 50, TIME_LIMIT).steps;
