@@ -385,7 +385,11 @@ impl InvariantChecker {
         };
         let index = record.next_to_answer;
         record.next_to_answer += 1;
-        record.pending_claim.take_if(|claim| *claim == index);
+        // A repeated claim that has timed out may still be applied, but only if the node says so by closing.
+        let may_still_apply = outcome_unknown && reply.0 == "INTERNAL_ERROR";
+        record
+            .pending_claim
+            .take_if(|claim| *claim == index && !may_still_apply);
         let script = &setup.scripts[record.node][record.client];
         let Some(command) = script.get(index) else {
             return Err(format!(

@@ -50,6 +50,13 @@ fn a_poll_is_told_apart_from_a_revoked_reserve() {
 }
 
 #[test]
+fn a_repeated_claim_with_an_unknown_outcome_is_no_duplicate() {
+    if let Some((_, violation)) = walk(88_044, None, 1, TIME_LIMIT).violation {
+        panic!("{violation}");
+    }
+}
+
+#[test]
 fn a_seed_reproduces_its_walk() {
     let steps = || walk(4_711, None, 50, TIME_LIMIT).steps;
     assert_eq!(steps(), steps());
