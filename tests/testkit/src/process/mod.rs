@@ -1,6 +1,7 @@
 //! Runs servers as child processes. Each handle stops its processes when it is dropped.
 
 mod cluster;
+mod copy_dir;
 mod freeze;
 mod kill_on_drop;
 mod node;
@@ -11,6 +12,7 @@ mod server;
 mod small_machines;
 
 pub use cluster::{Cluster, ClusterBuilder, trellis_binary};
+use copy_dir::copy_dir;
 use freeze::freeze;
 pub use kill_on_drop::KillOnDrop;
 pub use node::{LaunchConfig, NodeProcess};

@@ -3,14 +3,14 @@
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
-    process::{Command, ExitStatus},
+    process::ExitStatus,
 };
 
 use serde_json::Value;
 use tempfile::TempDir;
 use trellis_types::TubeName;
 
-use super::{LaunchConfig, NodeProcess, free_base_port, temporary_dir, trellis_binary};
+use super::{LaunchConfig, NodeProcess, copy_dir, free_base_port, temporary_dir, trellis_binary};
 use crate::{Client, admin::status, wait_until};
 
 /// The `trellis serve` processes of one cluster, each with its own configuration.
@@ -64,9 +64,7 @@ impl Nodes {
     pub fn copy(&self) -> Self {
         let copies = Self::prepare(self.nodes.len() as u16, &self.nodes[0].launch.binary);
         for (from, to) in self.nodes.iter().zip(&copies.nodes) {
-            let (from, to) = (&from.launch.data_dir, &to.launch.data_dir);
-            let copied = Command::new("cp").arg("-r").args([from, to]).status();
-            assert!(copied.is_ok_and(|status| status.success()));
+            copy_dir(&from.launch.data_dir, &to.launch.data_dir);
         }
         copies
     }
