@@ -250,6 +250,9 @@ pub trait Snapshot: Send + Sync {
     /// Returns the snapshot's files in the order in which they must be sent.
     fn files(&self) -> Vec<SnapshotFile>;
 
+    /// Checks that the files were intact when their checksums were computed. This may block for minutes.
+    fn verify(&self) -> io::Result<()>;
+
     /// Reads `len` bytes of the file `name`, starting at `offset`, or fewer at the end of the file. This may block.
     fn read(&self, name: &str, offset: u64, len: usize) -> io::Result<Bytes>;
 }

@@ -385,13 +385,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let (resume_sender, resume_from) = oneshot::channel();
         let mut resume_sender = Some(resume_sender);
         let counter = parts_sent.clone();
-        let parts = read_parts(
-            vote,
-            source,
-            resume_from,
-            self.settings.snapshot_bytes_per_second,
-            all_read.clone(),
-        );
+        let parts = read_parts(vote, source, resume_from, self.settings, all_read.clone());
         let parts = ReceiverStream::new(parts).inspect(move |_| {
             counter.fetch_add(1, Ordering::Relaxed);
         });

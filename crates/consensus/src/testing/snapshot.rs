@@ -30,6 +30,10 @@ impl Snapshot for MemorySnapshot {
         }]
     }
 
+    fn verify(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     fn read(&self, _name: &str, offset: u64, len: usize) -> io::Result<Bytes> {
         let from = usize::try_from(offset)
             .unwrap_or(usize::MAX)

@@ -22,7 +22,7 @@ pub(crate) struct StoredSnapshot {
     failure: FailureLatch,
     /// The progress of the latest sequential read of a file, for [`Self::verify_chunk`].
     progress: Mutex<ReadProgress>,
-    /// Whether [`Self::verify_values`] has succeeded. It is locked while that runs.
+    /// Whether [`Snapshot::verify`] has succeeded. It is locked while that runs.
     are_values_verified: Mutex<bool>,
 }
 
@@ -44,22 +44,6 @@ impl StoredSnapshot {
             progress: Mutex::default(),
             are_values_verified: Mutex::new(false),
         }
-    }
-
-    /// Verifies RocksDB's own checksums once, before the first chunk is sent.
-    ///
-    /// A file that was damaged before the snapshot was built matches the manifest. Sending it would replace the
-    /// receiver's intact copy of those jobs. If this takes longer than the receiver waits, a later transfer proceeds.
-    fn verify_values(&self) -> io::Result<()> {
-        let mut is_verified = self.are_values_verified.lock();
-        if !*is_verified {
-            verify_checksums(&data_path_of(&self.dir)).map_err(|error| {
-                let action = format_args!("cannot read the snapshot in {}", self.dir.display());
-                self.failure.stop_on_error(action, &error)
-            })?;
-            *is_verified = true;
-        }
-        Ok(())
     }
 
     /// Verifies the checksum of a file while it is sent from start to end. Chunks that are out of sequence are ignored.
@@ -164,6 +148,19 @@ impl Snapshot for StoredSnapshot {
         self.manifest.files.clone()
     }
 
+    /// Verifies RocksDB's own checksums, once for all transfers.
+    fn verify(&self) -> io::Result<()> {
+        let mut is_verified = self.are_values_verified.lock();
+        if !*is_verified {
+            verify_checksums(&data_path_of(&self.dir)).map_err(|error| {
+                let action = format_args!("cannot read the snapshot in {}", self.dir.display());
+                self.failure.stop_on_error(action, &error)
+            })?;
+            *is_verified = true;
+        }
+        Ok(())
+    }
+
     fn read(&self, name: &str, offset: u64, len: usize) -> io::Result<Bytes> {
         let Some(file) = self.manifest.files.iter().find(|file| file.name == name) else {
             return Err(io::Error::new(
@@ -171,7 +168,6 @@ impl Snapshot for StoredSnapshot {
                 format!("the snapshot has no file {name:?}"),
             ));
         };
-        self.verify_values()?;
         let remaining = file.len.saturating_sub(offset);
         let len = len.min(usize::try_from(remaining).unwrap_or(usize::MAX));
         let mut buffer = BytesMut::zeroed(len);

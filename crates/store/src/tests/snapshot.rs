@@ -27,6 +27,15 @@ pub(super) fn send(
     to: &dyn StateStore,
     corrupt: impl Fn(&str, &mut Vec<u8>),
 ) -> io::Result<Box<dyn SnapshotReceiver>> {
+    snapshot.verify()?;
+    send_unverified(snapshot, to, corrupt)
+}
+
+fn send_unverified(
+    snapshot: &dyn Snapshot,
+    to: &dyn StateStore,
+    corrupt: impl Fn(&str, &mut Vec<u8>),
+) -> io::Result<Box<dyn SnapshotReceiver>> {
     let mut receiver = to.receive_snapshot()?;
     for file in snapshot.files() {
         receiver.begin_file(&file)?;
@@ -151,7 +160,7 @@ fn a_snapshot_damaged_on_the_senders_disk_is_refused() {
     let mut bytes = fs::read(&victim).unwrap();
     bytes[10] ^= 1;
     fs::write(&victim, bytes).unwrap();
-    let rejection = send(snapshot.as_ref(), other.store.state.as_ref(), |_, _| {});
+    let rejection = send_unverified(snapshot.as_ref(), other.store.state.as_ref(), |_, _| {});
     assert_eq!(rejection.err().unwrap().kind(), io::ErrorKind::InvalidData);
 }
 
@@ -191,6 +200,21 @@ fn a_snapshot_damaged_before_checksumming_is_rejected() {
     other.write_all();
     drop(other);
     assert_eq!(Replica::load(target.open()).machine.digest(), digest);
+}
+
+/// A node of an earlier release sends the files of a snapshot without reading their values first.
+#[test]
+fn the_receiver_rejects_damaged_rows_that_the_sender_did_not_verify() {
+    let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
+    let node = populated_replica(&source);
+    damage_table_of(&node, &source, "jobs");
+    let snapshot = node.snapshot();
+    let other = Replica::new(&target);
+    let rejection = send_unverified(snapshot.as_ref(), other.store.state.as_ref(), |_, _| {});
+    assert_eq!(rejection.err().unwrap().kind(), io::ErrorKind::InvalidData);
+    assert_eq!(source.failures(), [""; 0]);
+    assert_eq!(target.failures(), [""; 0]);
+    assert_eq!(file_names(&target.path().join("snapshots")), [""; 0]);
 }
 
 /// The receiver reads no bodies, and the transfer's checksums are valid, so only the sender can detect this.
