@@ -21,6 +21,8 @@ pub(crate) fn make_private(dir: &Path) {
         .filter(|name| *name != "lost+found")
     {
         restrict_recursively(&dir.join(name), &mut failures);
+        // An interrupted `replace_file` leaves this file, and the next one would inherit its permissions.
+        restrict_recursively(&dir.join(name).with_extension("new"), &mut failures);
     }
     if let Some(first) = failures.first {
         tracing::warn!(

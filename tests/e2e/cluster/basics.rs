@@ -72,11 +72,16 @@ fn no_other_user_of_the_machine_can_read_jobs() {
     netcat(cluster.address(0), "put 0 0 60 6\nsecret\nquit\n");
     assert_eq!(accessible_to_others(&dir), [] as [PathBuf; 0]);
 
-    let opened = Command::new("chmod")
-        .args(["-R", "a+rX"])
-        .arg(&dir)
-        .status();
-    assert!(opened.expect("chmod").success());
+    fs::write(dir.join("FORMAT.new"), "").expect("a file that a crash could have left");
+    // The node may rename a file while chmod runs.
+    wait_until("chmod to reach every file", || {
+        let chmod = Command::new("chmod")
+            .args(["-R", "a+rX"])
+            .arg(&dir)
+            .status();
+        let status = chmod.expect("chmod");
+        status.success().then_some(()).ok_or(status)
+    });
     assert_ne!(accessible_to_others(&dir), [] as [PathBuf; 0]);
     cluster.kill_all_and_restart().expect("the same cluster");
     assert_eq!(accessible_to_others(&dir), [] as [PathBuf; 0]);
