@@ -273,11 +273,7 @@ impl World {
                 Some(front) if front.term == term => {
                     node.suffix.pop_front();
                 }
-                _ => {
-                    // The node's uncommitted entries, if it has any, conflict with the committed one.
-                    node.suffix.clear();
-                    node.log_diverged = node.leadership.is_some();
-                }
+                _ => node.discard_conflicting_entries(),
             }
         }
         let (machine, outcome) = apply::apply(&self.committed_machine, &entry, setup.dropped_rule)?;

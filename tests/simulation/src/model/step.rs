@@ -61,11 +61,9 @@ impl World {
             Action::Elect(node, source, kept) => self.elect(node, source, kept),
             Action::StartServing(leader) => {
                 // A leader serves only after it has committed its term's first entry, which the model does not store.
-                // The uncommitted entries of other nodes conflict with that one.
                 for (other, node_state) in self.nodes.iter_mut().enumerate() {
                     if other != leader && !node_state.log_diverged {
-                        node_state.suffix.clear();
-                        node_state.log_diverged = node_state.leadership.is_some();
+                        node_state.discard_conflicting_entries();
                     }
                 }
                 let node_state = &mut self.nodes[leader];

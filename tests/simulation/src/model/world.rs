@@ -309,6 +309,12 @@ impl World {
 }
 
 impl Node {
+    /// Discards the uncommitted entries, because another node has committed an entry that conflicts with them.
+    pub(super) fn discard_conflicting_entries(&mut self) {
+        self.suffix.clear();
+        self.log_diverged = self.leadership.is_some();
+    }
+
     fn fingerprint(&self, world: &World, hash: &mut DefaultHasher) {
         self.table.is_some().hash(hash);
         if let Some(table) = &self.table {
