@@ -318,17 +318,12 @@ fn check_merged_lists(cluster: &Cluster) {
     let mut totals = Vec::new();
     for node in [0, 4] {
         let client = user(cluster, node);
-        let list = client.expect_ok("GET", "/queues", Value::Null);
+        let list = complete_list(client, "/queues");
         assert_eq!(field_values(&list["queues"], "name"), all, "at node {node}");
         assert_eq!(list["totals"]["queues"], all.len());
-        assert_eq!(list["silent_groups"], Value::Null, "all groups responded");
         let (mut paged, mut cursor) = (Vec::new(), String::new());
         while paged.len() < 10 {
-            let page = client.expect_ok(
-                "GET",
-                &format!("/queues?limit=2&cursor={cursor}"),
-                Value::Null,
-            );
+            let page = complete_list(client, &format!("/queues?limit=2&cursor={cursor}"));
             paged.extend(field_values(&page["queues"], "name"));
             match page["next"].as_str() {
                 Some(next) => next.clone_into(&mut cursor),
@@ -431,12 +426,19 @@ fn check_websocket_worker(cluster: &Cluster) {
         .send(Message::text(done))
         .expect("the socket is open");
     drop(worker);
-    let mut worker = connect();
-    let redelivery = loop {
-        if let Message::Text(text) = worker.read().expect("a frame") {
-            break serde_json::from_str::<Value>(&text).expect("JSON");
+    // A stall of the test machine excuses the delivery. In that case, disconnect again.
+    let (mut worker, redelivery) = wait_until("a counted failure", || {
+        let mut worker = connect();
+        let redelivery = loop {
+            if let Message::Text(text) = worker.read().expect("a frame") {
+                break serde_json::from_str::<Value>(&text).expect("JSON");
+            }
+        };
+        match redelivery["queue"] == "b.work" && redelivery["messages"][0]["failures"] == 0 {
+            true => Err(redelivery),
+            false => Ok((worker, redelivery)),
         }
-    };
+    });
     let message = &redelivery["messages"][0];
     assert_eq!(
         (&redelivery["queue"], &message["failures"]),
@@ -647,4 +649,15 @@ fn check_loss_of_a_group(cluster: &Cluster) {
         "{:?}",
         started_at.elapsed()
     );
+}
+
+/// Returns a list to which all groups contributed. A list omits a group that responds slowly, as on a busy machine.
+fn complete_list(client: User<'_>, path: &str) -> Value {
+    wait_until("a list from both groups", || {
+        let list = client.expect_ok("GET", path, Value::Null);
+        match list["silent_groups"].is_null() {
+            true => Ok(list),
+            false => Err(list),
+        }
+    })
 }

@@ -500,7 +500,7 @@ fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
     for _ in 0..count / 4 {
         expect_ok(&cluster, follower, "PUT", "/v1/schedules/daily", &daily);
     }
-    let due = Timestamp::now() + 10 * started_at.elapsed() + Duration::from_secs(2);
+    let due = Timestamp::now() + 10 * started_at.elapsed() + Duration::from_secs(10);
     let due = Timestamp::from_second(due.as_second()).expect("a second");
     expect_ok(
         &cluster,
@@ -588,7 +588,8 @@ fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
             .filter(|body| body == b"\"happy new year\"")
             .ok_or(received)
     });
-    let later = json!({"body": 1, "delay_s": 2});
+    // The backup must begin before this message is delivered.
+    let later = json!({"body": 1, "delay_s": 10});
     call("POST", "/v1/queues/schedule%2Fwishes/messages", &later);
 
     let dir = temporary_dir().expect("a directory");

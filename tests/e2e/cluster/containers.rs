@@ -171,6 +171,11 @@ fn the_upgrade_check_reports_each_lost_node_and_recovery_is_repeatable() {
     check("--allow-missing", 0, "warning");
 
     nodes.kill(1);
+    // A leader that loses its majority judges by reports again, so a dead node may briefly count as present.
+    wait_until("node 0 to stop leading", || {
+        let status = nodes.status(0);
+        (status["leads"] == false).then_some(()).ok_or(status)
+    });
     wait_for_present(&nodes, 1);
     let mut scale = command(&work_dir, &format!("scale --to 1 --addr {address}"));
     let mut scale = KillOnDrop(scale.stderr(Stdio::piped()).spawn().expect("it runs"));

@@ -200,9 +200,25 @@ fn with_shards_a_session_is_resumed_if_its_jobs_are_in_the_shard_of_its_node() {
             &[],
         )
     };
-    let (home_proxy, away_proxy) = (start(), start());
-    let (mut home, job) = busy_worker(home_proxy.address, "home");
-    let (mut away, _) = busy_worker(away_proxy.address, "away");
+    let first = stats(cluster.address(followers[0])).expect("statistics")["trellis-node"].clone();
+    let start_worker = |tube: &str| {
+        // A proxy skips a node that is slow to respond.
+        let (proxy, mut worker) = wait_until("a session on the first node", || {
+            let proxy = start();
+            let mut worker = client(proxy.address, tube);
+            let stats = worker.statistics(&Request::Stats).expect("statistics");
+            match stats["trellis-node"] == first {
+                true => Ok((proxy, worker)),
+                false => Err(stats),
+            }
+        });
+        let job = worker.put("job", 0).expect("a job");
+        let reserved = worker.reserve(5).expect("a reply");
+        assert_eq!(reserved, Some((job, "job".to_owned())));
+        (proxy, worker, job)
+    };
+    let (home_proxy, mut home, job) = start_worker("home");
+    let (away_proxy, mut away, _) = start_worker("away");
     cluster.kill(followers[0]).expect("a signal");
 
     home.expect_reply(&Request::Touch(job), &Reply::Touched)

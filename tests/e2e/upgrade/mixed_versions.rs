@@ -144,6 +144,7 @@ fn check_upgrade_from(release: Release) {
         );
     }
 
+    super::wait_until_upgrade_is_reported(&nodes);
     let admin = format!("http://{}", nodes.admin_address(0));
     output(Command::new(&new).args(["upgrade", "finish", "--addr", &admin]));
     wait_until("the new level on all nodes", || {

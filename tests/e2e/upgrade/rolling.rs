@@ -138,6 +138,7 @@ fn check_upgrade_from(release: Release) {
         sample_jobs.assert_unchanged(nodes.address(1));
     }
 
+    super::wait_until_upgrade_is_reported(&nodes);
     let admin = format!("http://{}", nodes.admin_address(0));
     let finish = Command::new(&new)
         .args(["upgrade", "finish", "--addr", &admin])

@@ -426,7 +426,7 @@ fn a_local_cluster_restarts_dead_nodes_and_stops_them_when_it_exits() {
         "--data-dir",
         &dir.path().display().to_string(),
         "--base-port",
-        "20000",
+        &(port + 30).to_string(),
     ]);
     assert_eq!(code, 78, "{output}");
     assert!(output.contains(&format!("created with {port}")), "{output}");
