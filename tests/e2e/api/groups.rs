@@ -387,6 +387,20 @@ fn check_merged_lists(cluster: &Cluster) {
 }
 
 fn check_websocket_worker(cluster: &Cluster) {
+    let mut round = 0;
+    // A stall of the test machine excuses the delivery, so the scenario may have to be repeated.
+    let failures = wait_until("a counted failure", || {
+        round += 1;
+        match failures_after_disconnect(cluster, round) {
+            failures if failures == 0 => Err("the delivery was excused"),
+            failures => Ok(failures),
+        }
+    });
+    assert_eq!(failures, 1);
+}
+
+/// Lets a worker abandon one of two batches, and returns the failures of that message when it is delivered again.
+fn failures_after_disconnect(cluster: &Cluster, round: u64) -> Value {
     let client = user(cluster, 1);
     for queue in ["b.work", "work"] {
         let path = format!("/queues/{queue}");
@@ -426,25 +440,13 @@ fn check_websocket_worker(cluster: &Cluster) {
         .send(Message::text(done))
         .expect("the socket is open");
     drop(worker);
-    // A stall of the test machine excuses the delivery. In that case, disconnect again.
-    let (mut worker, redelivery) = wait_until("a counted failure", || {
-        let mut worker = connect();
-        let redelivery = loop {
-            if let Message::Text(text) = worker.read().expect("a frame") {
-                break serde_json::from_str::<Value>(&text).expect("JSON");
-            }
-        };
-        match redelivery["queue"] == "b.work" && redelivery["messages"][0]["failures"] == 0 {
-            true => Err(redelivery),
-            false => Ok((worker, redelivery)),
+    let mut worker = connect();
+    let redelivery = loop {
+        if let Message::Text(text) = worker.read().expect("a frame") {
+            break serde_json::from_str::<Value>(&text).expect("JSON");
         }
-    });
-    let message = &redelivery["messages"][0];
-    assert_eq!(
-        (&redelivery["queue"], &message["failures"]),
-        (&json!("b.work"), &json!(1)),
-        "{redelivery}"
-    );
+    };
+    assert_eq!(redelivery["queue"], "b.work", "{redelivery}");
     let done = json!({"batch": redelivery["batch"]}).to_string();
     worker
         .send(Message::text(done))
@@ -455,10 +457,14 @@ fn check_websocket_worker(cluster: &Cluster) {
             (stats["backlog"].clone(), stats["totals"]["done"].clone())
         };
         let found = (done("b.work"), done("work"));
-        let all = (json!(0), json!(1));
+        let all = (json!(0), json!(round));
         let is_done = found == (all.clone(), all);
         is_done.then_some(()).ok_or_else(|| format!("{found:?}"))
     });
+    // Close properly, so that this worker receives nothing in a later round.
+    worker.close(None).expect("the socket is open");
+    while worker.read().is_ok() {}
+    redelivery["messages"][0]["failures"].clone()
 }
 
 fn check_tokens_and_schedules(cluster: &Cluster) {

@@ -151,8 +151,8 @@ mod tests {
     use super::*;
     use crate::{Membership, Position, raft::vote_from_pb};
 
-    /// A snapshot of two files, whose verification lasts until the test ends it.
-    struct SlowSnapshot(Mutex<Option<oneshot::Receiver<()>>>);
+    /// A snapshot of two files, whose verification lasts until the test gives its result.
+    struct SlowSnapshot(Mutex<Option<oneshot::Receiver<io::Result<()>>>>);
 
     impl Snapshot for SlowSnapshot {
         fn position(&self) -> Position {
@@ -178,8 +178,7 @@ mod tests {
 
         fn verify(&self) -> io::Result<()> {
             let end = self.0.lock().take().expect("one verification");
-            let _ = end.blocking_recv();
-            Ok(())
+            end.blocking_recv().unwrap_or(Ok(()))
         }
 
         fn read(&self, name: &str, offset: u64, len: usize) -> io::Result<Bytes> {
@@ -190,7 +189,10 @@ mod tests {
     /// Starts a transfer. Returns its parts after the manifest, and the sender that ends the verification.
     async fn start_transfer(
         stall_timeout: Duration,
-    ) -> (mpsc::Receiver<pb::SnapshotPart>, oneshot::Sender<()>) {
+    ) -> (
+        mpsc::Receiver<pb::SnapshotPart>,
+        oneshot::Sender<io::Result<()>>,
+    ) {
         let (end_verification, verification) = oneshot::channel();
         let snapshot = Arc::new(SlowSnapshot(Mutex::new(Some(verification))));
         let settings = ConsensusSettings {
@@ -222,15 +224,27 @@ mod tests {
         let early = timeout(10 * stall_timeout, next_chunk(&mut parts)).await;
         assert!(early.is_err(), "{early:?}");
 
-        end_verification.send(()).unwrap();
+        end_verification.send(Ok(())).unwrap();
         assert_eq!(next_chunk(&mut parts).await.unwrap(), "e");
         assert_eq!(next_chunk(&mut parts).await, None);
     }
 
     #[tokio::test]
+    async fn a_failed_verification_stops_the_node_and_the_transfer() {
+        let (reasons, mut reason) = mpsc::unbounded_channel();
+        crate::set_fail_stop_hook(move |text| drop(reasons.send(text.to_owned())));
+        let (mut parts, end_verification) = start_transfer(Duration::from_secs(3_600)).await;
+        end_verification
+            .send(Err(io::Error::other("damaged")))
+            .unwrap();
+        assert_eq!(next_chunk(&mut parts).await, None);
+        assert_eq!(reason.try_recv().unwrap(), "verifying a snapshot: damaged");
+    }
+
+    #[tokio::test]
     async fn a_verified_snapshot_is_sent_in_whole_chunks() {
         let (mut parts, end_verification) = start_transfer(Duration::from_secs(3_600)).await;
-        end_verification.send(()).unwrap();
+        end_verification.send(Ok(())).unwrap();
         assert_eq!(next_chunk(&mut parts).await.unwrap(), "abc");
         assert_eq!(next_chunk(&mut parts).await.unwrap(), "de");
         assert_eq!(next_chunk(&mut parts).await, None);
