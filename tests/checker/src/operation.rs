@@ -1,5 +1,9 @@
 //! The client operations of a run, and the connections that carried them.
 
+use std::collections::BTreeMap;
+
+use trellis_types::GroupId;
+
 use crate::history::{Call, ClosedBy, Nanos, Reply};
 
 /// A client request and its outcome.
@@ -49,7 +53,7 @@ pub enum Outcome {
     Unknown(String),
 }
 
-/// A client connection, which corresponds to one session of the cluster.
+/// A client connection, which corresponds to one session in each group that it uses (design 17.3).
 #[derive(Clone, Debug)]
 pub struct Connection {
     /// The number of the workload client that opened the connection.
@@ -59,6 +63,6 @@ pub struct Connection {
     pub opened_at: Nanos,
     /// When and by whom the connection was closed, if it was.
     pub closed: Option<(Nanos, ClosedBy)>,
-    /// The connection's session cannot have ended before this time.
-    pub alive_until: Nanos,
+    /// For each group, the time before which the connection's session there cannot have ended.
+    pub alive_until: BTreeMap<GroupId, Nanos>,
 }

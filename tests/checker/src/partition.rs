@@ -50,8 +50,6 @@ pub(crate) struct Partition {
     /// Maps a job ID to its index in `jobs`.
     pub(crate) by_id: HashMap<u64, usize>,
     pub(crate) tubes: BTreeMap<TubeName, TubeHistory>,
-    /// For each session, the earliest time at which it may have ended.
-    pub(crate) alive_until: HashMap<u64, Nanos>,
     /// The jobs of each of [`Run::final_states`], by ID.
     final_jobs: Vec<HashMap<u64, JobStats>>,
 }
@@ -62,11 +60,6 @@ impl Partition {
             jobs: Vec::new(),
             by_id: HashMap::new(),
             tubes: BTreeMap::new(),
-            alive_until: run
-                .connections
-                .iter()
-                .map(|(id, connection)| (*id, connection.alive_until))
-                .collect(),
             final_jobs: run
                 .final_states
                 .iter()

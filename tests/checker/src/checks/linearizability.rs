@@ -139,7 +139,6 @@ pub(crate) fn check_tubes(
 /// The jobs that one search covers: a single job, a tube, or some of a tube's jobs.
 struct SearchScope<'a> {
     run: &'a Run,
-    partition: &'a Partition,
     jobs: Vec<usize>,
     params: Vec<JobParams>,
     unseen_reserves: &'a [Nanos],
@@ -155,7 +154,6 @@ impl<'a> SearchScope<'a> {
         let job_history = &partition.jobs[job];
         Self {
             run,
-            partition,
             jobs: vec![job],
             params: vec![job_history.params.clone()],
             unseen_reserves: partition
@@ -177,7 +175,6 @@ impl<'a> SearchScope<'a> {
     ) -> Self {
         Self {
             run,
-            partition,
             params: jobs
                 .iter()
                 .map(|job| partition.jobs[*job].params.clone())
@@ -224,13 +221,7 @@ impl<'a> SearchScope<'a> {
         } else {
             rules.without(Rule::JobCounters)
         };
-        let context = ModelContext::new(
-            rules,
-            self.run,
-            self.run.stalls_of(&self.groups()),
-            &self.partition.alive_until,
-            self.is_single_job,
-        );
+        let context = ModelContext::new(rules, self.run, self.groups(), self.is_single_job);
         let mut tube = Tube::new(
             context,
             &self.params,

@@ -61,7 +61,8 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         let Some((closed_at, ClosedBy::Server | ClosedBy::Timeout)) = connection.closed else {
             continue;
         };
-        let working_at = connection.alive_until.max(connection.opened_at);
+        let alive_until = connection.alive_until.values().copied();
+        let working_at = alive_until.fold(connection.opened_at, Nanos::max);
         if has_outage(&commits, working_at, closed_at)
             || run.had_fault(&[RESTORE_FAULT], connection.opened_at, closed_at)
         {

@@ -1,6 +1,6 @@
 //! The model of one job: its states, its counters, and the changes that timers and unseen reserves can cause.
 
-use std::collections::HashMap;
+use trellis_types::GroupId;
 
 use super::{Rule, Rules};
 use crate::{
@@ -110,35 +110,29 @@ pub(crate) struct ModelContext<'a> {
     /// How late a timer may fire, in addition to stalls of the log.
     late: Nanos,
     stalls: GroupStalls<'a>,
-    /// For each session, the earliest time at which it may have ended.
-    pub(crate) alive_until: &'a HashMap<u64, Nanos>,
+    /// The groups of the jobs in the search.
+    groups: Vec<GroupId>,
     /// Whether timer bounds are narrowed by the order so far, and reserves and timeouts are counted. Only the per-job
     /// search does this. Without it, more states are equal, which keeps a tube's search small.
     pub(crate) exact: bool,
 }
 
 impl<'a> ModelContext<'a> {
-    pub(crate) fn new(
-        rules: Rules,
-        run: &'a Run,
-        stalls: GroupStalls<'a>,
-        alive_until: &'a HashMap<u64, Nanos>,
-        exact: bool,
-    ) -> Self {
+    pub(crate) fn new(rules: Rules, run: &'a Run, groups: Vec<GroupId>, exact: bool) -> Self {
         let bounds = run.header.bounds;
         Self {
             run,
             rules,
             early: bounds.early_ms.saturating_mul(MILLI),
             late: bounds.late_ms.saturating_mul(MILLI),
-            stalls,
-            alive_until,
+            stalls: run.stalls_of(&groups),
+            groups,
             exact,
         }
     }
 
     fn earliest_end(&self, session: u64) -> Nanos {
-        self.alive_until.get(&session).copied().unwrap_or(0)
+        self.run.earliest_end(session, &self.groups)
     }
 
     /// Returns the earliest and the latest expiry of a timer that was started within `window` and runs for `duration`.
@@ -371,7 +365,7 @@ impl Job {
         context: &ModelContext<'_>,
     ) -> bool {
         matches!(self.phase, Phase::Reserved { holder, .. }
-            if holder != session && context.run.may_take_over(holder, session, window.from, window.to))
+            if holder != session && context.run.may_take_over(holder, session, &context.groups, window.from, window.to))
     }
 
     /// Whether `session` may release, bury or touch the job, or delete it while it is reserved.
@@ -478,7 +472,10 @@ impl Job {
             } => (
                 JobState::Reserved,
                 // An orphaned reservation ends with its grace period.
-                match context.run.may_be_orphaned(holder, window.from, window.to) {
+                match context
+                    .run
+                    .may_be_orphaned(holder, &context.groups, window.from, window.to)
+                {
                     true => 0,
                     false => from.saturating_sub(window.to),
                 },

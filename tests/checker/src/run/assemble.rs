@@ -78,7 +78,7 @@ impl Run {
                         node,
                         opened_at: t,
                         closed: None,
-                        alive_until: 0,
+                        alive_until: BTreeMap::new(),
                     };
                     run.connections.insert(connection, opened);
                 }
@@ -233,16 +233,26 @@ impl Run {
     ///
     /// A session lasts at least until the invocation of its last acknowledged command that went through the log. If its
     /// whole lifetime was free of faults and the connection was not lost, it lasts until the client closes it.
+    ///
+    /// A fault can end the session in one group alone. Until the node notices that and closes the connection, other
+    /// groups still execute its commands. During a fault, a command therefore proves nothing about other groups.
     fn compute_session_lifetimes(&mut self) {
+        let lease = self.node_lease();
         for op in &self.ops {
             if op.is_acknowledged()
                 && !op.call.may_bypass_log()
                 && let Some(connection) = self.connections.get_mut(&op.connection)
             {
-                connection.alive_until = connection.alive_until.max(op.invoked_at);
+                let faults = self.faults.iter();
+                let groups = match is_fault_free(faults, lease, op.invoked_at, op.completed_at) {
+                    true => self.groups.all().to_vec(),
+                    false => Vec::from_iter(self.groups.committed_by(op)),
+                };
+                // The operations are in order of invocation.
+                let lifetimes = groups.into_iter().map(|group| (group, op.invoked_at));
+                connection.alive_until.extend(lifetimes);
             }
         }
-        let lease = self.node_lease();
         for connection in self.connections.values_mut() {
             let open_until = match connection.closed {
                 Some((closed, ClosedBy::Client)) => closed,
@@ -250,7 +260,8 @@ impl Run {
                 None => Nanos::MAX,
             };
             if is_fault_free(self.faults.iter(), lease, connection.opened_at, open_until) {
-                connection.alive_until = open_until;
+                let groups = self.groups.all().iter();
+                connection.alive_until = groups.map(|group| (*group, open_until)).collect();
             }
         }
     }

@@ -100,20 +100,38 @@ impl Run {
             .any(|fault| numbers.contains(&fault.number) && fault.from <= to && from <= fault.to)
     }
 
-    /// Whether the cluster may have ended this session by `to`, so that its reservations are orphaned.
-    pub(crate) fn may_be_orphaned(&self, session: u64, from: Nanos, to: Nanos) -> bool {
-        let alive_until = self
-            .connections
-            .get(&session)
-            .map_or(0, |connection| connection.alive_until);
-        alive_until <= to && !self.is_fault_free(from, to)
+    /// Returns the earliest time at which this session may have ended in one of `groups`.
+    pub(crate) fn earliest_end(&self, session: u64, groups: &[GroupId]) -> Nanos {
+        let Some(connection) = self.connections.get(&session) else {
+            return 0;
+        };
+        let end_in = |group| connection.alive_until.get(group).copied().unwrap_or(0);
+        groups.iter().map(end_in).min().unwrap_or(0)
+    }
+
+    /// Whether one of `groups` may have ended this session by `to`, so that its reservations are orphaned.
+    pub(crate) fn may_be_orphaned(
+        &self,
+        session: u64,
+        groups: &[GroupId],
+        from: Nanos,
+        to: Nanos,
+    ) -> bool {
+        self.earliest_end(session, groups) <= to && !self.is_fault_free(from, to)
     }
 
     /// Whether the session `taker` may take over a reservation of `holder` in this period (design 7.10).
     ///
     /// If the holder's session is still alive, its node must have been suspended. That takes a fault and, without
     /// sharding, rules out a takeover by a session of the same node. Two clients of the proxy may be on different nodes.
-    pub(crate) fn may_take_over(&self, holder: u64, taker: u64, from: Nanos, to: Nanos) -> bool {
+    pub(crate) fn may_take_over(
+        &self,
+        holder: u64,
+        taker: u64,
+        groups: &[GroupId],
+        from: Nanos,
+        to: Nanos,
+    ) -> bool {
         let node_of = |session| {
             self.connections
                 .get(&session)
@@ -122,7 +140,7 @@ impl Run {
         let may_be_on_other_node = node_of(holder) != node_of(taker)
             || node_of(holder).is_some_and(|node| node == PROXY)
             || self.groups.is_sharded();
-        self.may_be_orphaned(holder, from, to)
+        self.may_be_orphaned(holder, groups, from, to)
             || (may_be_on_other_node && !is_fault_free(self.faults.iter(), 0, from, to))
     }
 

@@ -148,6 +148,27 @@ fn a_lost_job_of_another_group_is_detected() {
     ends_with(&[1]).assert_violates(I1);
 }
 
+/// A client holds a job of group 1, which is delivered again. The client then has one more command acknowledged.
+#[test]
+fn a_fault_can_end_a_session_in_one_group_before_the_others() {
+    let redelivered = |tube: &str, new_job: u64| {
+        let mut fixture = two_groups();
+        let job = GROUP_1_FIRST_ID;
+        fixture
+            .op(1, 10, 20, put_in("u", "a", 1), inserted(job))
+            .op(1, 30, 40, reserve_from(&["u"], 0), reserved(job, "a"))
+            .op(2, 60, 70, reserve_from(&["u"], 0), reserved(job, "a"))
+            .op(1, 80, 90, put_in(tube, "b", 1), inserted(new_job))
+            .reconnected(1, 100, 3, 110);
+        fixture
+    };
+    redelivered("t", 1).fault(45, 55).assert_passes();
+    redelivered("t", 1).assert_violates(I3);
+    redelivered("u", GROUP_1_FIRST_ID + 1)
+        .fault(45, 55)
+        .assert_violates(I3);
+}
+
 #[test]
 fn only_a_stall_of_its_own_group_excuses_a_late_timer() {
     let delayed = Call::Put {
