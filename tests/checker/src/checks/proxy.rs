@@ -21,7 +21,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         .ops
         .iter()
         .filter(|op| op.is_acknowledged() && !op.call.may_bypass_log());
-    let mut commits: Vec<Nanos> = writes.map(|op| op.completed_at).collect();
+    let mut commits: Vec<Nanos> = writes.clone().map(|op| op.completed_at).collect();
     commits.sort_unstable();
 
     let mut findings = Vec::new();
@@ -61,8 +61,8 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         let Some((closed_at, ClosedBy::Server | ClosedBy::Timeout)) = connection.closed else {
             continue;
         };
-        let alive_until = connection.alive_until.values().copied();
-        let working_at = alive_until.fold(connection.opened_at, Nanos::max);
+        let last_write = writes.clone().rfind(|op| op.connection == *id);
+        let working_at = last_write.map_or(connection.opened_at, |op| op.invoked_at);
         if has_outage(&commits, working_at, closed_at)
             || run.had_fault(&[RESTORE_FAULT], connection.opened_at, closed_at)
         {
