@@ -505,14 +505,7 @@ fn check_tokens_and_schedules(cluster: &Cluster) {
     user(cluster, 4).expect_ok("PUT", "/schedules/a", cron("dead"));
     for node in [0, 3] {
         let client = user(cluster, node);
-        // A list omits a group that responds slowly, as it may on a busy machine.
-        let list = wait_until("a list from both groups", || {
-            let list = client.expect_ok("GET", "/schedules", Value::Null);
-            match list["silent_groups"][0].is_null() {
-                true => Ok(list),
-                false => Err(list),
-            }
-        });
+        let list = complete_list(client, "/schedules");
         assert_eq!(field_values(&list["schedules"], "name"), ["a", "b"]);
         assert_eq!(
             client.expect_ok("GET", "/schedules/b", Value::Null)["queue"],

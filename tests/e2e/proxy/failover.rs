@@ -212,9 +212,7 @@ fn with_shards_a_session_is_resumed_if_its_jobs_are_in_the_shard_of_its_node() {
                 false => Err(stats),
             }
         });
-        let job = worker.put("job", 0).expect("a job");
-        let reserved = worker.reserve(5).expect("a reply");
-        assert_eq!(reserved, Some((job, "job".to_owned())));
+        let job = put_and_reserve(&mut worker);
         (proxy, worker, job)
     };
     let (home_proxy, mut home, job) = start_worker("home");

@@ -34,12 +34,17 @@ fn put(body: &str) -> Request {
 /// Returns a client that has put a job into `tube` and has reserved it.
 fn busy_worker(address: SocketAddr, tube: &str) -> (Client, JobId) {
     let mut worker = client(address, tube);
+    let job = put_and_reserve(&mut worker);
+    (worker, job)
+}
+
+fn put_and_reserve(worker: &mut Client) -> JobId {
     let job = worker.put("job", 0).expect("a job");
     assert_eq!(
         worker.reserve(5).expect("a reply"),
         Some((job, "job".to_owned()))
     );
-    (worker, job)
+    job
 }
 
 fn job_stat(client: &mut Client, job: JobId, key: &str) -> String {
