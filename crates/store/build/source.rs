@@ -38,6 +38,13 @@ const DEFINES: [&str; 11] = [
 /// Includes most of the headers that the units share.
 const COMMON_HEADER: &str = "#include <cstdint>\n#include \"db/db_impl/db_impl.h\"\n";
 
+/// The namespaces that `crc32c_x86.cc` chooses from, each with the instructions that it may use.
+const X86_CRC_VARIANTS: [(&str, &[&str]); 3] = [
+    ("crc32c_portable", &[]),
+    ("crc32c_sse42", &["-msse4.2"]),
+    ("crc32c_pclmul", &["-msse4.2", "-mpclmul"]),
+];
+
 pub(crate) struct Sources {
     /// The directory of the `librocksdb-sys` crate.
     root: PathBuf,
@@ -76,7 +83,13 @@ impl Sources {
             .include(self.root.join("rocksdb/third-party/gtest-1.8.1/fused-src"))
             .include(cargo_env("DEP_LZ4_INCLUDE")?);
 
-        let files = self.files()?;
+        let mut files = self.files()?;
+        let mut crc_objects = Vec::new();
+        if cargo_env("CARGO_CFG_TARGET_ARCH")? == "x86_64" {
+            let crc_source = self.root.join("rocksdb/util/crc32c.cc");
+            files.retain(|file| *file != crc_source);
+            crc_objects = compile_x86_crc(&build, &crc_source, work_dir)?;
+        }
         let objects = compile_units(build.clone(), &files, work_dir).or_else(|error| {
             println!("cargo::warning=compiling RocksDB file by file, because {error:#}");
             build.flags(["-include", "cstdint"]).files(&files);
@@ -92,7 +105,8 @@ impl Sources {
             .try_get_archiver()?
             .arg("qs")
             .arg(output)
-            .args(objects))
+            .args(objects)
+            .args(crc_objects))
     }
 
     /// Returns the library's source files, sorted by path.
@@ -130,13 +144,26 @@ fn compiler() -> Result<cc::Build> {
     for name in DEFINES {
         build.define(name, None);
     }
-    // RocksDB chooses hardware CRC-32C at compile time.
-    match cargo_env("CARGO_CFG_TARGET_ARCH")?.as_str() {
-        "x86_64" => build.flags(["-msse4.2", "-mpclmul"]),
-        "aarch64" => build.flag("-march=armv8-a+crc+crypto"),
-        _ => &mut build,
-    };
+    // On ARM, RocksDB checks for these instructions before it uses them.
+    if cargo_env("CARGO_CFG_TARGET_ARCH")? == "aarch64" {
+        build.flag("-march=armv8-a+crc+crypto");
+    }
     Ok(build)
+}
+
+/// Compiles each variant of `source` and the code that chooses one, and returns the object files.
+fn compile_x86_crc(build: &cc::Build, source: &Path, work_dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut chooser = build.clone();
+    let mut objects = chooser
+        .file("build/crc32c_x86.cc")
+        .try_compile_intermediates()?;
+    for (namespace, flags) in X86_CRC_VARIANTS {
+        let mut variant = build.clone();
+        variant.out_dir(work_dir.join(namespace));
+        variant.define("crc32c", namespace).flags(flags);
+        objects.extend(variant.file(source).try_compile_intermediates()?);
+    }
+    Ok(objects)
 }
 
 /// Compiles the files as a unity build, in parallel under Cargo's job server, and returns the object files.
