@@ -253,7 +253,7 @@ bench-micro:
 	@$(CARGO) bench --quiet --package trellis-bench --bench micro -- $(if $(BENCH),"$(BENCH)")
 
 soak:
-	@$(INSTALL) faults
+	@$(INSTALL) soak
 	@$(SUITE_SERVER) export TRELLIS_BIN="$$server" TRELLIS_ROUNDS=$(ROUNDS) TRELLIS_MESSAGES=100000 TRELLIS_LATENCY_BOUNDS=1; \
 		$(CARGO) test --profile fast --package trellis-tests --test e2e -- --nocapture --test-threads 1 \
 			failover:: partition:: leases:: groups::six_nodes_are_one_queue && \

@@ -1,4 +1,4 @@
-//! Tests that take minutes or need a lot of memory. Only `make soak` runs them; see `Cargo.toml`.
+//! Tests that take minutes, or need a lot of memory or an optimized server. Only `make soak` runs them; see `Cargo.toml`.
 
 use std::{
     env, fs, io,
@@ -444,5 +444,38 @@ impl PendingTimer {
             .expect_reply(&Request::Delete(self.job), &Reply::Deleted)
             .expect("a delete");
         (self.kind, elapsed)
+    }
+}
+
+/// Each processor selects other CRC code in RocksDB, and must read what the others wrote. Only
+/// optimized servers contain that choice (`crates/store/build`).
+#[test]
+#[cfg(target_arch = "x86_64")]
+fn a_node_runs_on_processors_without_the_newer_instructions() {
+    use trellis_testkit::{admin::http_request, process::Nodes};
+
+    let mut nodes = Nodes::prepare(1, &trellis_binary().expect("the binary was built"));
+    let sse_4_2 = "qemu64,+popcnt,+pni,+ssse3,+sse4.1,+sse4.2";
+    let with_pclmul = format!("{sse_4_2},+pclmulqdq");
+    // RocksDB uses PCLMULQDQ only for long inputs, so the body must not compress.
+    let scrambled = (0..2_000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let body: String = scrambled.map(|n| format!("{n:x}")).collect();
+    for (stored, processor) in [&with_pclmul, sse_4_2, "qemu64", &with_pclmul]
+        .iter()
+        .enumerate()
+    {
+        nodes.launch(0).wrapper = ["qemu-x86_64", "-cpu", processor].map(String::from).into();
+        nodes.start_all();
+        let mut client = Client::for_tube(nodes.address(0), &tube("large")).expect("a client");
+        for _ in 0..stored {
+            let (_, found) = client.reserve(5).expect("a reserve").expect("a job");
+            assert_eq!(found, body, "{processor}");
+        }
+        client.put(&body, 0).expect("a put");
+        drop(client);
+        let (admin, timeout) = (nodes.admin_address(0), Duration::from_secs(60));
+        let snapshot = http_request(admin, "POST", "/v1/snapshot?wait=true", "", timeout);
+        assert_eq!(snapshot.expect(processor).status, 200, "{}", nodes.log(0));
+        assert!(nodes.stop(0).success(), "{processor}: {}", nodes.log(0));
     }
 }

@@ -8,8 +8,9 @@
 #   nextest    build, and the test runner
 #   test       build, curl, beanstalkd and HAProxy
 #   faults     test, and the tools that inject network, clock and disk faults
+#   soak       faults, and QEMU for older processors
 #   clients    test, sqs, dashboard, nginx, the client libraries of six languages, and a browser
-#   recipes    clients, and the Symfony packages that its recipe needs
+#   recipes    clients, and the PHP packages that the recipes need
 #   sqs        HAProxy and the Python packages of tests/sqs
 #   sqs-tools  sqs, npm and Maven, for the further clients of `make sqs-check`; fails without micromamba
 #   dashboard  Node.js and the npm packages that check the dashboard
@@ -57,6 +58,7 @@ expand() {
         build) expand rust ;;
         nextest | test | package) expand build ;;
         faults) expand test ;;
+        soak) expand faults ;;
         clients) expand test; expand sqs; expand dashboard ;;
         recipes) expand clients ;;
         sqs-tools)
@@ -83,6 +85,7 @@ missing_packages() {
             ;;
         test) missing_tools curl=curl ;;
         faults) missing_tools ip=iproute2 iptables=iptables faketime=faketime mkfs.ext4=e2fsprogs unshare=util-linux ;;
+        soak) missing_tools qemu-x86_64=qemu-user ;;
         clients)
             missing_tools php=php-cli ruby=ruby go=golang-go javac=default-jdk-headless mvn=maven jq=jq
             for package in php-pda-pheanstalk php-symfony-beanstalkd-messenger ruby-beaneater; do installed $package || echo $package; done
@@ -93,7 +96,7 @@ missing_packages() {
             [ -n "${CHROMIUM:-}" ] || has google-chrome || missing_tools chromium=chromium
             ;;
         recipes)
-            for package in php-symfony-framework-bundle php-symfony-console php-symfony-yaml; do installed $package || echo $package; done
+            for package in php-symfony-framework-bundle php-symfony-console php-symfony-yaml php-sqlite3; do installed $package || echo $package; done
             ;;
         sqs) missing_python; missing_tools ip=iproute2 unshare=util-linux ;;
         sqs-tools)
