@@ -22,6 +22,18 @@ const BALANCER: &str = "listen beanstalk
     server node-2 127.0.0.1:11320
 ";
 
+/// The `config/queue.php` of an application, to which the recipe adds its connection.
+const LARAVEL_QUEUE: &str = "<?php return [
+    'default' => 'beanstalkd',
+    'connections' => [CONNECTION,],
+    'failed' => ['driver' => 'database-uuids', 'database' => 'sqlite', 'table' => 'failed_jobs'],
+];";
+
+const LARAVEL_DATABASE: &str = "<?php return [
+    'default' => 'sqlite',
+    'connections' => ['sqlite' => ['driver' => 'sqlite', 'database' => 'database.sqlite']],
+];";
+
 #[test]
 fn python() {
     in_namespace(
@@ -72,13 +84,40 @@ fn laravel() {
             );
             shell.run(&format!("export BEANSTALKD_PORT={BALANCER_PORT}"));
             shell.run(&page.next("queues set"));
-            page.save(shell, "config/queue.php");
+            shell.write("config/database.php", LARAVEL_DATABASE);
+            let connection = page.next("'beanstalkd' =>");
+            let config = LARAVEL_QUEUE.replace("CONNECTION,", &connection);
+            shell.write("config/queue.php", &config);
             page.save(shell, "app/Jobs/SendMail.php");
             page.save(shell, "routes/console.php");
             page.run(shell, "mail:send");
-            run_worker(shell, page, "queue:work", "php artisan mail:send");
+            let producer = "php artisan mail:send";
+            let worker = run_through_crashes(shell, page, "queue:work", producer);
+            assert_laravel_loses_no_job(shell, &worker);
+
+            drop(worker);
+            let _worker = shell.spawn("unlimited", "php artisan queue:work --tries=0");
+            shell.run(
+                "trellis queues set emails --dead-letter-queue failed --create-dead-letter-queue",
+            );
+            assert_dead_letter(shell, producer);
         },
     );
+}
+
+/// Jobs that fail must end in `failed_jobs`, and a job that is often postponed must still run.
+fn assert_laravel_loses_no_job(shell: &Shell, worker: &Process) {
+    shell.run(
+        "touch database.sqlite; php artisan migrate:tables
+        for kind in orphaned fails throws postponed; do php artisan trouble $kind; done",
+    );
+    worker.wait_for_output("ran at last");
+    wait_until("three failed jobs", || {
+        let failures = shell.try_run("php artisan failures")?;
+        let causes = ["ModelNotFoundException", "gave up", "threw"];
+        let has_all = causes.iter().all(|cause| failures.contains(cause));
+        has_all.then_some(()).ok_or(failures)
+    });
 }
 
 #[test]
@@ -173,7 +212,12 @@ fn link_program(shell: &Shell, name: &str, path: &str) {
 
 /// Runs the page's last example, a worker, through the failure of each node and of one message. `producer` is a command
 /// that takes an address.
-fn run_worker(shell: &Shell, mut page: Page, expected: &str, producer: &str) {
+fn run_worker(shell: &Shell, page: Page, expected: &str, producer: &str) {
+    let _worker = run_through_crashes(shell, page, expected, producer);
+    assert_dead_letter(shell, producer);
+}
+
+fn run_through_crashes(shell: &Shell, mut page: Page, expected: &str, producer: &str) -> Process {
     let worker = shell.spawn("worker", &page.next(expected));
     page.wait_for_output(&worker);
     page.finish();
@@ -188,7 +232,10 @@ fn run_worker(shell: &Shell, mut page: Page, expected: &str, producer: &str) {
         );
         wait_until("the node to restart", || shell.try_run(&restarted));
     }
+    worker
+}
 
+fn assert_dead_letter(shell: &Shell, producer: &str) {
     shell.run("trellis queues set emails --max-retries 1 --retry-delay 0");
     shell.run(&format!("{producer} nobody"));
     wait_until("a dead letter", || {
