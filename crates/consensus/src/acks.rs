@@ -1,12 +1,10 @@
 //! Tracks which of the leader's messages each member has acknowledged, to confirm read indexes.
 //!
-//! A read is linearizable only if a majority acknowledges a message that the leader sent after the read began. openraft
-//! tracks acknowledgements too, but it can attribute the response to an old append to a newer, empty append that ends
-//! at the same index. A leader that was paused, and then finds old responses in its sockets, would take them as proof
-//! that it still leads, although another node has been elected.
-//!
-//! The network layer therefore matches each response with its own request, and records that request's term and send
-//! time here. See design 6.2 and 15.
+//! A read is linearizable only if a majority acknowledges a message that the leader sent after the
+//! read began. A leader that was paused may find old responses in its sockets, although another
+//! node has been elected. openraft infers from log positions which request a response belongs to.
+//! The network layer knows the request, and records its term and send time here. See design 6.2
+//! and 15.
 
 use std::collections::{BTreeMap, BTreeSet};
 

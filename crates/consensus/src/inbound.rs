@@ -5,6 +5,7 @@
 //!   it votes (design 12.5).
 //! - Entries must be contiguous and must not contradict a committed entry ([`CommitGuard`]).
 //! - Entries are rejected while the node's disk quota is used up (ADR 0009).
+//! - Entries wait while `apply` is far behind ([`ApplyBacklog`]).
 //! - A heartbeat is acknowledged without waiting for the disk (ADR 0003).
 //! - A node whose state has diverged refuses a leadership transfer (ADR 0005).
 //!
@@ -17,7 +18,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures::{
@@ -26,9 +27,10 @@ use futures::{
 };
 use openraft::{
     Raft,
+    async_runtime::watch::WatchReceiver,
     raft::{
-        AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+        VoteResponse,
     },
 };
 use parking_lot::Mutex;
@@ -38,6 +40,7 @@ use trellis_types::NodeId;
 
 use crate::{
     Position,
+    apply_backlog::ApplyBacklog,
     clocks::ElectionClocks,
     committed::CommitGuard,
     disk_quota::DiskQuota,
@@ -47,7 +50,6 @@ use crate::{
     },
     snapshot::receive::{self, DownloadState, SharedSpaceError},
     status::{missing_field, stopped_status},
-    time,
 };
 
 /// The receiving end of Raft's RPCs, independent of the transport. Clones share their state.
@@ -70,8 +72,7 @@ struct Inner {
     /// an interrupted one.
     download_state: Arc<tokio::sync::Mutex<DownloadState>>,
     snapshot_space_error: SharedSpaceError,
-    /// When this node last accepted a heartbeat.
-    last_heartbeat: Mutex<Option<Instant>>,
+    backlog: ApplyBacklog,
     /// See [`RaftInbound::report_idle_with`].
     is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
@@ -98,7 +99,7 @@ impl RaftInbound {
             state_diverged,
             applied,
             snapshot_stall_timeout,
-            last_heartbeat: Mutex::new(None),
+            backlog: ApplyBacklog::default(),
             is_idle: OnceLock::new(),
         }))
     }
@@ -111,11 +112,6 @@ impl RaftInbound {
 
     pub(crate) fn set_running(&self, running: bool) {
         self.0.running.store(running, Ordering::Release);
-    }
-
-    pub(crate) fn has_heartbeat_within(&self, limit: Duration) -> bool {
-        let last = *self.0.last_heartbeat.lock();
-        last.is_some_and(|last| time::since(last) < limit)
     }
 
     /// Sets the function that returns whether the leader may delay commit notices to this node. Replies on an append
@@ -163,6 +159,16 @@ impl RaftInbound {
         Ok(request)
     }
 
+    /// Waits until `apply` has room for `bytes` of entries up to the index `last`.
+    async fn wait_for_apply(&self, last: u64, bytes: usize) {
+        let committed = || {
+            let committed = self.0.raft.data_metrics().borrow_watched().local_committed;
+            committed.map_or(0, |id| id.index)
+        };
+        let applied = &self.0.applied.published_index;
+        self.0.backlog.admit(last, bytes, applied, committed).await;
+    }
+
     /// Serves a pipelined stream of appends. An accepted request with `omit_reply` gets no reply.
     ///
     /// The stream ends with an error at the first request that is invalid, or that carries entries while the disk quota
@@ -189,11 +195,17 @@ impl RaftInbound {
                     return Err(Status::resource_exhausted("this node is low on disk space"));
                 }
                 omit_flags_in.lock().push_back(request.omit_reply);
-                decode_append_request(request)
+                Ok((decode_append_request(request)?, bytes))
             })
             .then(move |request| {
                 let this = checker.clone();
-                async move { this.check_request(request?).await }
+                async move {
+                    let (request, bytes) = request?;
+                    if let Some(last) = request.entries.last() {
+                        this.wait_for_apply(last.position().index, bytes).await;
+                    }
+                    this.check_request(request).await
+                }
             })
             .scan((), move |(), request| {
                 future::ready(match request {
@@ -227,20 +239,10 @@ impl RaftInbound {
     /// Such a reply promises nothing about the disk. Its `matched` only repeats a position that the leader has already
     /// learned from an append.
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
-        let received_at = time::now();
-        let reply = self.append_once(request).await?;
-        if matches!(reply.reply, Some(Reply::Accepted(_))) {
-            *self.0.last_heartbeat.lock() = Some(received_at);
-        }
-        Ok(reply)
-    }
-
-    async fn append_once(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
         let raft = self.running_raft()?;
         let request = self.check_request(decode_append_request(request)?).await?;
         let (vote, previous) = (request.vote, request.prev_log_id);
         let is_empty = request.entries.is_empty();
-        let last = request.entries.last().map(entry_id).or(previous);
         let append = raft.append_entries(request);
         let log_matches = raft.with_raft_state(move |state| {
             // openraft runs this after it has processed the heartbeat. If the vote or the log does not match, its own
@@ -264,21 +266,20 @@ impl RaftInbound {
         };
         let response = response
             .map_err(|error| Status::unavailable(format!("raft does not respond: {error}")))?;
-        if response.is_conflict() && previous.is_none() {
-            return Err(Status::internal(
-                "conflict reported for a request without a previous entry",
-            ));
-        }
-        Ok(encode_append_reply(
-            response.into_stream_result(previous, last),
-            false,
-        ))
+        Ok(encode_append_reply(response, false))
     }
 
     /// Handles a candidate's request for this node's vote.
     pub async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         let raft = self.running_raft()?;
-        let response = raft.vote(decode_vote_request(request)?).await;
+        let mut decoded = decode_vote_request(request)?;
+        if request.leadership_transfer {
+            // The message does not name the leader whose lease it overrides, so it overrides that
+            // of this node's leader. Reads do not rely on the lease (design 14.2).
+            let vote = raft.with_raft_state(|state| *state.vote_ref()).await;
+            decoded.leadership_transfer_from = Some(vote.map_err(stopped_status)?);
+        }
+        let response = raft.vote(decoded).await;
         Ok(self.encode_vote_reply(response.map_err(stopped_status)?))
     }
 
@@ -383,26 +384,24 @@ fn decode_append_request(
     })
 }
 
-fn encode_append_reply(result: StreamAppendResult<TypeConfig>, is_idle: bool) -> pb::AppendReply {
+fn encode_append_reply(result: AppendResult<TypeConfig>, is_idle: bool) -> pb::AppendReply {
     let reply = match result {
         Ok(matched) => Reply::Accepted(pb::append_reply::Accepted {
             matched: log_id_to_pb(matched),
             can_omit_replies: true,
             is_idle,
         }),
-        Err(StreamAppendError::Conflict(conflict)) => {
-            Reply::Conflict(Position::from(conflict).into())
+        Err(AppendError::Conflict { log_id, hint: _ }) => {
+            Reply::Conflict(Position::from(log_id).into())
         }
-        Err(StreamAppendError::HigherVote(vote)) => Reply::HigherVote(vote_to_pb(vote)),
+        Err(AppendError::HigherVote(vote)) => Reply::HigherVote(vote_to_pb(vote)),
     };
     pb::AppendReply { reply: Some(reply) }
 }
 
 fn decode_vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
     let vote = vote_from_pb(request.vote.ok_or_else(|| missing_field("vote"))?);
-    let mut decoded = VoteRequest::new(vote, log_id_from_pb(request.last_log));
-    decoded.leadership_transfer = request.leadership_transfer;
-    Ok(decoded)
+    Ok(VoteRequest::new(vote, log_id_from_pb(request.last_log)))
 }
 
 #[cfg(test)]
@@ -412,7 +411,7 @@ mod tests {
     use super::*;
     use crate::raft::LeaderId;
 
-    /// A leader that reads its log during a purge could send entries with a gap before them. A follower with stale
+    /// A leader of release 0.3.0 that reads its log during a purge could send entries with a gap before them. A follower with stale
     /// entries in that gap would keep and apply them.
     #[test]
     fn entries_with_a_gap_are_refused() {

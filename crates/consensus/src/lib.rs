@@ -6,6 +6,8 @@
 //! imports its types from [`raft`]. Batches remain opaque bytes until they are applied. See design 3, 5, 8, 10, 12,
 //! 14, 15.
 
+mod acks;
+mod apply_backlog;
 mod blocking;
 mod clocks;
 mod committed;
@@ -23,7 +25,6 @@ mod observer;
 mod payload;
 mod proposal;
 pub mod raft;
-mod read_index;
 mod role;
 mod service;
 mod settings;

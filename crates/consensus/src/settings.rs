@@ -51,24 +51,14 @@ const APPEND_ENTRIES_MAX: u64 = 4096;
 /// The batch size for openraft's automatic purges. It does not restrict `Consensus::purge`.
 const PURGE_BATCH: u64 = 1024;
 
-/// Slows openraft's internal tick by up to this factor. With the default settings it runs every 60 ms instead of every
-/// 20 ms, which is precise enough for election timeouts of 500 ms or more.
-const TICK_SLOWDOWN_FACTOR: u64 = 3;
-
 impl ConsensusSettings {
     /// Returns the openraft configuration, or an error message if the timings contradict each other.
     pub(crate) fn to_raft(self) -> Result<Config, String> {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let (heartbeat, election_max) = (ms(self.heartbeat), ms(self.election_max));
-        // `watchers::send_heartbeats` sends the heartbeats, so openraft's heartbeat interval only paces its tick, which
-        // runs about five times per interval. The tick only checks the election timeout.
-        let slowed_interval = heartbeat
-            .saturating_mul(TICK_SLOWDOWN_FACTOR)
-            .min(ms(self.election_min) * 3 / 5);
+        let election_max = ms(self.election_max);
         let config = Config {
             cluster_name: "trellis".into(),
-            heartbeat_interval: heartbeat.max(slowed_interval),
-            enable_heartbeat: false,
+            heartbeat_interval: ms(self.heartbeat),
             election_timeout_min: ms(self.election_min),
             election_timeout_max: election_max,
             install_snapshot_timeout: ms(self.snapshot_install_timeout),
@@ -84,10 +74,10 @@ impl ConsensusSettings {
             // A restarted leader must win an election like any other node.
             enable_leader_restore: Some(false),
             // In an asymmetric partition, a leader may be able to send but not to receive. It must pause its
-            // heartbeats, so that the others can elect a new leader.
+            // messages, so that the others can elect a new leader.
             quorum_loss_probe_interval: Some(election_max.saturating_mul(3)),
             // The backoff is short, so that a follower that becomes reachable again soon receives its entries.
-            backoff: "50ms 100ms 200ms ...500ms".into(),
+            backoff: Some("50ms 100ms 200ms ...500ms".into()),
             ..Config::default()
         };
         config.validate().map_err(|error| error.to_string())
@@ -103,11 +93,8 @@ mod tests {
         let config = ConsensusSettings::default()
             .to_raft()
             .expect("the default timings are valid");
-        assert_eq!(ConsensusSettings::default().heartbeat.as_millis(), 100);
-        assert!(
-            !config.enable_heartbeat && config.heartbeat_interval == 300,
-            "openraft sends no heartbeats of its own, and its tick is slowed"
-        );
+        assert!(config.enable_tick && config.enable_heartbeat);
+        assert_eq!(config.heartbeat_interval, 100);
         assert_eq!(
             (config.election_timeout_min, config.election_timeout_max),
             (500, 900)

@@ -98,7 +98,7 @@ pub struct LogOptions {
     pub queue_bytes: usize,
     /// The maximum size of the entries that share one sync. A single larger append is still written whole.
     pub batch_bytes: usize,
-    /// The size at which a read for replication or `apply` stops. It returns at least one entry, however large.
+    /// The size at which a read for replication stops. It returns at least one entry, however large.
     pub read_bytes: usize,
     /// A write that has not completed after this time counts as failed and stops the store (design 10.7).
     pub write_timeout: Duration,

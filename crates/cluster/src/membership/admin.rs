@@ -230,7 +230,7 @@ pub(crate) async fn transfer_leadership(
     transfer_to(context, consensus, to).await
 }
 
-/// Starts a leadership transfer to `to`, and waits until this node follows another leader. Fails if that leader is not
+/// Starts a leadership transfer to `to`, and waits until this node knows the next leader. Fails if that leader is not
 /// `to`, or after [`TRANSFER_TIMEOUT`].
 pub(crate) async fn transfer_to(
     context: &ClusterContext,
@@ -242,18 +242,20 @@ pub(crate) async fn transfer_to(
         None => to.to_string(),
     };
     let mut role = consensus.role();
+    let term = role.borrow().leader_term();
     let transfer = async {
         consensus
             .transfer_leader(to)
             .await
             .map_err(|error| error.to_string())?;
         let new_role = role
-            .wait_for(|role| role.followed_leader().is_some())
+            .wait_for(|role| role.followed_leader().is_some() || role.leader_term() > term)
             .await
             .map_err(|_| "consensus has stopped".to_owned())?;
         match new_role.followed_leader() {
-            Some(leader) if leader != to => Err(format!("node {leader} became the leader instead")),
-            _ => Ok(()),
+            Some(leader) if leader == to => Ok(()),
+            Some(leader) => Err(format!("node {leader} became the leader instead")),
+            None => Err(format!("{} was elected again", context.name())),
         }
     };
     match timeout(TRANSFER_TIMEOUT, transfer).await {

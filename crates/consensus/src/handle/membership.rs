@@ -10,7 +10,7 @@ use std::{
 use openraft::{
     ChangeMembers,
     async_runtime::watch::WatchReceiver,
-    errors::{ClientWriteError, InitializeError, RaftError},
+    errors::{ClientWriteError, RaftError},
     raft::{ClientWriteResponse, TransferLeaderRequest},
 };
 use tokio::time::timeout;
@@ -37,12 +37,7 @@ impl Consensus {
         );
         match initialized.await.map_err(|_| ChangeError::OutcomeUnknown)? {
             Ok(()) => Ok(()),
-            Err(RaftError::APIError(InitializeError::NotAllowed(error))) => {
-                Err(ChangeError::Refused(error.to_string()))
-            }
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
-                Err(ChangeError::Refused(error.to_string()))
-            }
+            Err(RaftError::APIError(error)) => Err(ChangeError::Refused(error.to_string())),
             Err(RaftError::Fatal(_)) => Err(ChangeError::Stopped),
         }
     }

@@ -31,10 +31,10 @@ use crate::{
     ClockSource, ConsensusSettings, Elapsed, Membership, Payload, PeerProgress, Position, Proposal,
     ProposeError, RaftInbound, RaftMetrics, RaftService, ReadError, Role, StateStore,
     UnsupportedLevelError, VoterClock,
+    acks::AckTracker,
     clocks::ElectionClocks,
     feature_level,
     raft::{AddressBook, AppliedState, LeaderId, RaftVote, Responder, StateMachine, TypeConfig},
-    read_index::{AckTracker, ReadIndexBatcher},
 };
 
 mod membership;
@@ -55,7 +55,6 @@ struct Inner {
     clocks: Arc<ElectionClocks>,
     acks: Arc<AckTracker>,
     addresses: AddressBook,
-    read_batcher: ReadIndexBatcher,
     role: watch::Sender<Role>,
     /// What the log and the stored state contained at startup. openraft publishes no metrics until it runs.
     recovered: RecoveredState,
@@ -192,31 +191,15 @@ impl Consensus {
     /// Confirms this node's leadership with a majority, and returns the index that a node must apply before it serves a
     /// linearizable read. Concurrent callers share a round of confirmation that starts after their calls.
     ///
-    /// A round that exceeds [`ConsensusSettings::read_timeout`] fails with [`ReadError::NoMajority`].
+    /// A confirmation that exceeds [`ConsensusSettings::read_timeout`] fails with [`ReadError::NoMajority`].
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         self.check_started().ok_or(ReadError::Stopped)?;
-        let this = self.clone();
-        self.0
-            .read_batcher
-            .join(move || {
-                let this = this.clone();
-                async move { this.confirm_read_index().await }
-            })
-            .await
-    }
-
-    /// Tells the followers without delay that the entry at `index` is committed, because one of them will wait for it.
-    pub fn announce_commit(&self, index: u64) {
-        self.0.applied.needed_commits.raise(index, |_| true);
-    }
-
-    async fn confirm_read_index(&self) -> Result<u64, ReadError> {
         let read_start = tokio::time::Instant::now();
         let confirmed = async {
             loop {
                 let result = self.openraft_read_index().await;
-                // The first attempt almost always succeeds. Otherwise openraft has mistaken an old response for a new
-                // one (see `AckTracker`), and the next attempt shows whether this node still leads.
+                // A stale read would go unnoticed, so `AckTracker` must agree with openraft. If it
+                // does not, the next attempt shows whether this node still leads.
                 if result.is_err() || self.has_quorum_since(read_start) {
                     return result;
                 }
@@ -225,6 +208,11 @@ impl Consensus {
         timeout(self.0.settings.read_timeout, confirmed)
             .await
             .map_err(|_| ReadError::NoMajority)?
+    }
+
+    /// Tells the followers without delay that the entry at `index` is committed, because one of them will wait for it.
+    pub fn announce_commit(&self, index: u64) {
+        self.0.applied.needed_commits.raise(index, |_| true);
     }
 
     /// Returns whether a majority has acknowledged a message that was sent in the current term, at or after `since`.
@@ -322,7 +310,11 @@ impl Consensus {
     /// whose state has diverged stays forbidden.
     pub fn allow_campaign(&self, allowed: bool) {
         let allowed = allowed && !self.0.state_diverged.load(Ordering::Relaxed);
-        self.0.raft.runtime_config().elect(allowed);
+        let config = self.0.raft.runtime_config();
+        // Each call wakes openraft's task.
+        if config.is_elect_enabled() != allowed {
+            config.elect(allowed);
+        }
     }
 
     /// Limits the bytes of entries that this node accepts from the leader until the next call. The request that uses up

@@ -16,11 +16,11 @@ use super::{Consensus, Inner, RecoveredState, watchers};
 use crate::{
     ApplyObserver, BuildError, ConsensusSettings, Membership, RaftInbound, Role, StateStore,
     Transport,
+    acks::AckTracker,
     clocks::ElectionClocks,
     committed::CommitGuard,
     feature_level,
     raft::{AddressBook, NetworkFactory, StateMachine, TypeConfig},
-    read_index::{AckTracker, ReadIndexBatcher},
 };
 
 impl Consensus {
@@ -102,7 +102,6 @@ impl Consensus {
             clocks,
             acks,
             addresses,
-            read_batcher: ReadIndexBatcher::default(),
             role: watch::Sender::new(Role::Stopped),
             recovered,
             started: AtomicBool::new(false),
@@ -118,12 +117,6 @@ impl Consensus {
         self.0.raft.run();
         self.0.inbound.set_running(true);
         tokio::spawn(watchers::watch_role(self.clone()));
-        tokio::spawn(watchers::send_heartbeats(
-            self.0.raft.clone(),
-            self.0.role.subscribe(),
-            self.0.settings.heartbeat,
-        ));
-        tokio::spawn(watchers::pause_needless_ticks(self.clone()));
         if self.0.store.needs_log_progress() {
             tokio::spawn(watchers::watch_log(
                 self.0.raft.clone(),

@@ -8,6 +8,7 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
+use tokio_util::task::AbortOnDropHandle;
 use trellis_rpc::pb::{self, append_reply::Reply};
 
 use super::commit_notices::FollowerHints;
@@ -36,6 +37,8 @@ pub(super) struct ReplyReader {
     /// The requests that await a reply, oldest first.
     pub(super) inflight: Arc<Mutex<VecDeque<SentRequest>>>,
     pub(super) follower: watch::Sender<FollowerHints>,
+    /// The task that produces the requests. It ends when their replies are no longer read.
+    pub(super) _input_task: AbortOnDropHandle<()>,
 }
 
 impl ReplyReader {

@@ -6,7 +6,7 @@ use openraft::vote::RaftLeaderId;
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
-use super::{LeaderId, LogId, MemberInfo, RaftVote, StoredMembership};
+use super::{LeaderId, LogId, MemberInfo, RaftMembership, RaftVote, StoredMembership};
 use crate::{Member, Membership, Position};
 
 impl From<LogId> for Position {
@@ -149,8 +149,8 @@ impl From<&StoredMembership> for Membership {
     }
 }
 
-impl From<&openraft::Membership<NodeId, MemberInfo>> for Membership {
-    fn from(membership: &openraft::Membership<NodeId, MemberInfo>) -> Self {
+impl From<&RaftMembership> for Membership {
+    fn from(membership: &RaftMembership) -> Self {
         let members: BTreeMap<_, _> = membership
             .nodes()
             .map(|(id, info)| (*id, info.to_member(*id)))
@@ -166,12 +166,12 @@ impl From<&openraft::Membership<NodeId, MemberInfo>> for Membership {
 impl Membership {
     /// Converts this to openraft's membership, which has no position. Fails if a set of voters is empty or a voter is
     /// not a member.
-    pub(crate) fn to_raft(&self) -> Result<openraft::Membership<NodeId, MemberInfo>, String> {
+    pub(crate) fn to_raft(&self) -> Result<RaftMembership, String> {
         let nodes = self.members.values().cloned();
         let nodes: BTreeMap<_, _> = nodes
             .map(|member| (member.id, MemberInfo::from(member)))
             .collect();
-        openraft::Membership::new(self.voters.clone(), nodes).map_err(|error| error.to_string())
+        RaftMembership::new(self.voters.clone(), nodes).map_err(|error| error.to_string())
     }
 
     pub(crate) fn to_stored(&self) -> Result<StoredMembership, String> {

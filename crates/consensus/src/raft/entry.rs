@@ -6,9 +6,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use openraft::{EntryPayload, entry::RaftEntry, vote::RaftLeaderId};
 use prost::Message;
 use trellis_rpc::pb::{self, log_entry};
-use trellis_types::{NodeId, Timestamp};
+use trellis_types::Timestamp;
 
-use super::{LeaderId, LogId, MemberInfo};
+use super::{LeaderId, LogId, RaftMembership};
 use crate::{Membership, Payload, Position};
 
 /// The version of the encoding. Entries of any other version are rejected (design 13.3).
@@ -25,7 +25,7 @@ const CRC_BYTES: usize = 5;
 #[derive(Clone)]
 pub struct Entry {
     log_id: LogId,
-    payload: EntryPayload<Payload, NodeId, MemberInfo>,
+    payload: EntryPayload<Payload, RaftMembership>,
     /// The cached encoding. It is set once the entry has been sealed or decoded.
     encoded: Option<Bytes>,
 }
@@ -60,11 +60,11 @@ impl Entry {
         self.log_id.into()
     }
 
-    pub fn payload(&self) -> &EntryPayload<Payload, NodeId, MemberInfo> {
+    pub fn payload(&self) -> &EntryPayload<Payload, RaftMembership> {
         &self.payload
     }
 
-    pub fn into_payload(self) -> EntryPayload<Payload, NodeId, MemberInfo> {
+    pub fn into_payload(self) -> EntryPayload<Payload, RaftMembership> {
         self.payload
     }
 
@@ -159,7 +159,7 @@ impl Entry {
 
 impl RaftEntry for Entry {
     type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
-    type Payload = EntryPayload<Payload, NodeId, MemberInfo>;
+    type Payload = EntryPayload<Payload, RaftMembership>;
 
     fn new(log_id: LogId, payload: Self::Payload) -> Self {
         Self {
@@ -173,12 +173,7 @@ impl RaftEntry for Entry {
         (&self.log_id.leader_id, self.log_id.index)
     }
 
-    fn set_log_id(&mut self, new: LogId) {
-        self.log_id = new;
-        self.encoded = None;
-    }
-
-    fn get_membership(&self) -> Option<openraft::Membership<NodeId, MemberInfo>> {
+    fn get_membership(&self) -> Option<RaftMembership> {
         match &self.payload {
             EntryPayload::Membership(membership) => Some(membership.clone()),
             _ => None,
@@ -202,7 +197,10 @@ impl fmt::Debug for Entry {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use trellis_types::NodeId;
+
     use super::*;
+    use crate::raft::MemberInfo;
 
     fn position() -> LogId {
         Position {
@@ -257,22 +255,6 @@ mod tests {
             panic!("the entry carries commands")
         };
         assert!(bytes.as_ptr_range().contains(&payload.batches[0].as_ptr()));
-    }
-
-    #[test]
-    fn changing_the_log_id_discards_the_encoding() {
-        let mut entry = commands();
-        entry.seal();
-        let new_position = Position {
-            term: 4,
-            leader: NodeId(1),
-            index: 7,
-        };
-        entry.set_log_id(new_position.into());
-        assert_eq!(
-            Entry::decode(entry.seal()).map(|entry| entry.position()),
-            Ok(new_position)
-        );
     }
 
     #[test]

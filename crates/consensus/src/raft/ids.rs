@@ -21,5 +21,8 @@ pub type LogId = openraft::LogId<LeaderId>;
 /// A node's current term, the node that it voted for or follows, and whether a majority granted that vote.
 pub type RaftVote = Vote<LeaderId>;
 
+/// openraft's form of a [`Membership`](crate::Membership), which has no position.
+pub type RaftMembership = openraft::Membership<NodeId, MemberInfo>;
+
 /// A membership with the ID of the log entry that set it.
-pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, MemberInfo>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, RaftMembership>;

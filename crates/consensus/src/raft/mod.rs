@@ -19,7 +19,7 @@ pub(crate) use addresses::AddressBook;
 pub(crate) use commit_notices::NeededCommits;
 pub(crate) use convert::{log_id_from_pb, log_id_to_pb, vote_from_pb, vote_to_pb};
 pub use entry::{Entry, EntryDecodeError};
-pub use ids::{LeaderId, LogId, MemberInfo, RaftVote, StoredMembership};
+pub use ids::{LeaderId, LogId, MemberInfo, RaftMembership, RaftVote, StoredMembership};
 pub(crate) use network::NetworkFactory;
 pub(crate) use state_machine::AppliedState;
 pub use state_machine::StateMachine;

@@ -25,17 +25,17 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-        StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{oneshot, watch},
+    sync::{mpsc, oneshot, watch},
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use trellis_rpc::pb::{self, append_reply::Reply, snapshot_reply::Reply as SnapshotReply};
 use trellis_types::NodeId;
 
@@ -47,8 +47,8 @@ use super::{
 };
 use crate::{
     ConsensusSettings, Member, Transport, TransportError, TransportResult,
+    acks::AckTracker,
     clocks::ElectionClocks,
-    read_index::AckTracker,
     snapshot::{handle::RaftSnapshot, send::read_parts},
 };
 
@@ -175,7 +175,7 @@ impl PeerConnection {
         let request = pb::VoteRequest {
             vote: Some(vote_to_pb(request.vote)),
             last_log: log_id_to_pb(request.last_log_id),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         };
         let target = self.member();
         let call = if is_pre_vote {
@@ -205,8 +205,7 @@ impl PeerConnection {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
-    ) -> RpcResult<StreamAppendResult<TypeConfig>> {
-        let limit = limit.min(self.settings.heartbeat);
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let request = encode_append_request(request);
         let sent = SentRequest::now(&request);
         let target = self.member();
@@ -222,7 +221,7 @@ impl PeerConnection {
         &self,
         reply: pb::AppendReply,
         sent: SentRequest,
-    ) -> RpcResult<StreamAppendResult<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         match reply
             .reply
             .ok_or_else(|| self.invalid_reply("without a reply"))?
@@ -233,12 +232,13 @@ impl PeerConnection {
                 self.acks.record(self.target, sent.term, sent.sent_at);
                 Ok(Ok(convert::log_id_from_pb(accepted.matched)))
             }
-            Reply::Conflict(conflict) => Ok(Err(StreamAppendError::Conflict(
-                crate::Position::from(conflict).into(),
-            ))),
-            Reply::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(
-                convert::vote_from_pb(vote),
-            ))),
+            Reply::Conflict(conflict) => Ok(Err(AppendError::Conflict {
+                log_id: crate::Position::from(conflict).into(),
+                hint: None,
+            })),
+            Reply::HigherVote(vote) => {
+                Ok(Err(AppendError::HigherVote(convert::vote_from_pb(vote))))
+            }
         }
     }
 
@@ -247,17 +247,16 @@ impl PeerConnection {
     async fn pipeline<'s>(
         &'s self,
         input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
-    ) -> RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>> {
+    ) -> RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>> {
         let limit = self.settings.append_timeout;
-        // openraft waits for its backoff before it yields the first request. Connecting any earlier would retry a dead
-        // member thousands of times a second.
+        // openraft holds back requests during a backoff and after the loss of its quorum. No
+        // connection is needed until then.
         let mut input = Box::pin(input);
         let Some(first) = input.next().await else {
             return Ok(Box::pin(stream::empty()));
         };
-        let input = stream::iter([first])
-            .chain(input)
-            .map(encode_append_request);
+        let (input, input_task) = poll_in_task(stream::iter([first]).chain(input));
+        let input = input.map(encode_append_request);
         let follower = watch::Sender::new(FollowerHints::default());
         let inflight = Arc::new(Mutex::new(VecDeque::new()));
         let inflight_writer = inflight.clone();
@@ -277,6 +276,7 @@ impl PeerConnection {
             replies,
             inflight,
             follower,
+            _input_task: input_task,
         };
         let results = stream::unfold(Some(reader), move |reader| async move {
             let mut reader = reader?;
@@ -296,17 +296,30 @@ impl PeerConnection {
     }
 }
 
+/// Polls `input` in a task that stays one item ahead of the returned stream.
+///
+/// openraft reads the log inside its stream of requests. A purge waits for that read, and votes and
+/// appends wait behind the purge. A connection with a full window stops polling at any point, so
+/// one frozen follower could otherwise block this node's Raft.
+fn poll_in_task<T: Send + 'static>(
+    mut input: impl Stream<Item = T> + Send + Unpin + 'static,
+) -> (ReceiverStream<T>, AbortOnDropHandle<()>) {
+    let (sender, receiver) = mpsc::channel(1);
+    let task = tokio::spawn(async move {
+        while let Ok(slot) = sender.reserve().await
+            && let Some(item) = input.next().await
+        {
+            slot.send(item);
+        }
+    });
+    (receiver.into(), AbortOnDropHandle::new(task))
+}
+
 fn encode_append_request(request: AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
-    // openraft checks that a stream's term is current before it reads the commit position. If this node is re-elected
-    // in between, the position belongs to the later term. A follower still in the old term would then apply entries
-    // that have since been overwritten, so such a position is omitted.
-    let committed = request
-        .leader_commit
-        .filter(|committed| committed.leader_id <= request.vote.leader_id);
     pb::AppendRequest {
         vote: Some(vote_to_pb(request.vote)),
         previous: log_id_to_pb(request.prev_log_id),
-        committed: log_id_to_pb(committed),
+        committed: log_id_to_pb(request.leader_commit),
         entries: request.entries.iter().map(super::Entry::to_bytes).collect(),
         omit_reply: false,
     }
@@ -319,15 +332,15 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        Ok(self.heartbeat(request, option.soft_ttl()).await?.into())
+    ) -> RpcResult<AppendResult<TypeConfig>> {
+        self.heartbeat(request, option.soft_ttl()).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -458,26 +471,5 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
                 })
             }
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::LeaderId;
-
-    #[test]
-    fn an_append_omits_the_commit_position_of_a_later_term() {
-        let node_id = NodeId(1);
-        for (term, sent) in [(4, true), (5, true), (6, false)] {
-            let committed = LogId::new(LeaderId { term, node_id }, 9);
-            let request = encode_append_request(AppendEntriesRequest {
-                vote: RaftVote::new_committed(5, node_id),
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: Some(committed),
-            });
-            assert_eq!(request.committed, log_id_to_pb(sent.then_some(committed)));
-        }
     }
 }

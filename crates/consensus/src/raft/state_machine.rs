@@ -34,9 +34,8 @@ use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::{sync::watch, task::yield_now};
 use trellis_queue::{Command, EntryContent, LeaderCommand, Machine, Outcome, Setting};
 use trellis_rpc::codec::{decode_batch, decode_leader_command};
-use trellis_types::NodeId;
 
-use super::{Entry, LogId, MemberInfo, NeededCommits, StoredMembership, TypeConfig, audience};
+use super::{Entry, LogId, NeededCommits, RaftMembership, StoredMembership, TypeConfig, audience};
 use crate::{
     ApplyObserver, LoadedState, Membership, Payload, Position, Snapshot, SnapshotReceiver,
     StateStore, UnsupportedLevelError, blocking,
@@ -124,7 +123,7 @@ impl StateMachine {
     fn apply_payload(
         &mut self,
         position: Position,
-        payload: EntryPayload<Payload, NodeId, MemberInfo>,
+        payload: EntryPayload<Payload, RaftMembership>,
     ) -> io::Result<()> {
         let observer = self.observer.get_mut();
         if !matches!(payload, EntryPayload::Normal(_)) {
@@ -284,18 +283,12 @@ impl StateMachine {
 
     async fn install(&mut self, expected: Option<LogId>, handle: SnapshotHandle) -> io::Result<()> {
         let expected = Position::from(expected.ok_or(io::ErrorKind::InvalidData)?);
-        let (received, installed) = match handle {
-            SnapshotHandle::Received {
-                snapshot,
-                installed,
-            } => (snapshot, Some(installed)),
-            SnapshotHandle::Local(snapshot) => (self.copy_snapshot(snapshot).await?, None),
+        let received = match handle {
+            SnapshotHandle::Received(snapshot) => snapshot,
+            SnapshotHandle::Local(snapshot) => self.copy_snapshot(snapshot).await?,
             SnapshotHandle::Empty => return Err(io::ErrorKind::InvalidData.into()),
         };
         let loaded = self.store.install(received, expected).await?;
-        if let Some(installed) = installed {
-            installed.store(true, Ordering::Release);
-        }
         if loaded.applied != Some(expected) {
             let found = loaded.applied.unwrap_or_default();
             return Err(io::Error::other(format!(
@@ -464,7 +457,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<super::LeaderId, NodeId, MemberInfo>,
+        meta: &SnapshotMeta<super::LeaderId, RaftMembership>,
         snapshot: SnapshotHandle,
     ) -> io::Result<()> {
         let result = AssertUnwindSafe(self.install(meta.last_log_id, snapshot));

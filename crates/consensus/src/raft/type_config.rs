@@ -1,13 +1,13 @@
 //! The types with which openraft is instantiated, including the channel on which it returns the result of a proposal.
 
 use openraft::{
-    EntryPayload, OptionalSend, RaftTypeConfig,
+    ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig,
     impls::{BoxedErrorSource, InlineBatch},
 };
 use tokio::sync::oneshot;
 use trellis_types::NodeId;
 
-use super::{Entry, LeaderId, MemberInfo, RaftVote};
+use super::{Entry, LeaderId, MemberInfo, RaftMembership, RaftVote};
 use crate::Payload;
 
 /// The types with which openraft is instantiated. Entries carry a [`Payload`], and nodes are described by a
@@ -23,7 +23,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = RaftVote;
-    type Payload = EntryPayload<Payload, NodeId, MemberInfo>;
+    type Membership = RaftMembership;
+    type MembershipEdit = ChangeMembers<NodeId, MemberInfo>;
+    type Payload = EntryPayload<Payload, RaftMembership>;
     type Entry = Entry;
     type AsyncRuntime = openraft::impls::TokioRuntime;
     type Responder<T>

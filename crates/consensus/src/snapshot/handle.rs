@@ -1,19 +1,15 @@
 //! The forms in which openraft builds snapshots and passes them between the state machine and the network.
 
-use std::{
-    io,
-    sync::{Arc, atomic::AtomicBool},
-};
+use std::{io, sync::Arc};
 
 use futures::future::BoxFuture;
 use openraft::{RaftSnapshotBuilder, SnapshotMeta};
 use parking_lot::Mutex;
-use trellis_types::NodeId;
 
 use crate::{
     Snapshot, SnapshotReceiver,
     fail_stop::stop_on_error,
-    raft::{LeaderId, MemberInfo, TypeConfig},
+    raft::{LeaderId, RaftMembership, TypeConfig},
 };
 
 /// The snapshot data that openraft passes between the state machine and the network.
@@ -23,17 +19,11 @@ pub enum SnapshotHandle {
     /// A snapshot in this node's store.
     Local(Arc<dyn Snapshot>),
     /// A snapshot from the leader that has been downloaded and verified.
-    Received {
-        /// The finished receiver, which holds the files.
-        snapshot: Box<dyn SnapshotReceiver>,
-        /// Set once the snapshot has durably replaced the state. openraft skips a snapshot whose entries this node has
-        /// already committed, and its response does not distinguish the two cases.
-        installed: Arc<AtomicBool>,
-    },
+    Received(Box<dyn SnapshotReceiver>),
 }
 
 /// openraft's snapshot type, which combines metadata with a [`SnapshotHandle`].
-pub type RaftSnapshot = openraft::Snapshot<LeaderId, NodeId, MemberInfo, SnapshotHandle>;
+pub type RaftSnapshot = openraft::Snapshot<LeaderId, RaftMembership, SnapshotHandle>;
 
 /// Writes a snapshot of a frozen state, concurrently with `apply`.
 pub struct SnapshotBuilder {

@@ -12,14 +12,7 @@
 //! - This node confirms a snapshot to the current leader only when the entries that the snapshot covers are on this
 //!   node's disk, either as the snapshot or in the log.
 
-use std::{
-    io,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use futures::{
     StreamExt,
@@ -50,8 +43,7 @@ const QUEUED_CHUNKS_MAX: usize = 4;
 
 type PartStream = BoxStream<'static, Result<pb::SnapshotPart, Status>>;
 type RaftHandle = Raft<TypeConfig, StateMachine>;
-type RaftSnapshotMeta =
-    SnapshotMeta<crate::raft::LeaderId, trellis_types::NodeId, crate::raft::MemberInfo>;
+type RaftSnapshotMeta = SnapshotMeta<crate::raft::LeaderId, crate::raft::RaftMembership>;
 
 /// An incomplete snapshot, with the position at which its download continues.
 pub(crate) struct PartialSnapshot {
@@ -300,44 +292,13 @@ impl SnapshotDownload {
                 return Err(storage_error_status(error));
             }
         };
-        let last_index = self.meta.last_log_id.map_or(0, |last| last.index);
-        let installed = Arc::new(AtomicBool::new(false));
         let snapshot = RaftSnapshot {
             meta: self.meta,
-            snapshot: SnapshotHandle::Received {
-                snapshot: receiver,
-                installed: Arc::clone(&installed),
-            },
+            snapshot: SnapshotHandle::Received(receiver),
         };
         let response = self.raft.install_full_snapshot(self.vote, snapshot).await;
-        let response = response.map_err(stopped_status)?;
-        // openraft skips the installation if this node has already committed the snapshot's entries, which may not be
-        // synced yet.
-        if !installed.load(Ordering::Acquire) && response.vote <= self.vote {
-            wait_until_flushed(&self.raft, last_index, self.stall_timeout).await?;
-        }
-        Ok(vote_to_pb(response.vote))
+        Ok(vote_to_pb(response.map_err(stopped_status)?.vote))
     }
-}
-
-/// Waits until this node's log is synced up to the committed entry `index`.
-///
-/// The leader takes the reply to a snapshot as proof that its entries are on disk. A follower with a stalled disk may
-/// know that they are committed, and so skip the snapshot, without having synced any of them.
-async fn wait_until_flushed(raft: &RaftHandle, index: u64, limit: Duration) -> Result<(), Status> {
-    let mut progress = raft.watch_log_progress();
-    // openraft reports no entry if it has written nothing since startup, or if its last write was a vote. The whole log
-    // is then on disk.
-    let flushed = progress.wait_until(|point| {
-        let last = point.as_ref().and_then(|point| point.last_log_id);
-        last.is_none_or(|last| last.index >= index)
-    });
-    let timed_out = |_| Status::unavailable("the snapshot has not been written to disk yet");
-    timeout(limit, flushed)
-        .await
-        .map_err(timed_out)?
-        .map_err(|_| Status::unavailable("this node is stopping"))?;
-    Ok(())
 }
 
 async fn next_part(

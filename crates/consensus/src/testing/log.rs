@@ -39,6 +39,7 @@ struct Inner {
     /// The appends that are waiting for their sync, oldest first.
     pending: VecDeque<UnsyncedAppend>,
     sync_delay: Duration,
+    read_delay: Duration,
     syncs_held: bool,
     syncs_fail: bool,
     /// Set by a simulated power failure, after which no sync completes.
@@ -61,6 +62,11 @@ impl MemoryLog {
     /// Makes each later sync take `delay`.
     pub fn delay_syncs(&self, delay: Duration) {
         self.0.lock().sync_delay = delay;
+    }
+
+    /// Makes each later read for replication take `delay`, as a read from disk does.
+    pub fn delay_reads(&self, delay: Duration) {
+        self.0.lock().read_delay = delay;
     }
 
     /// Blocks all syncs, including those of votes, or releases them again.
@@ -306,6 +312,10 @@ impl RaftLogReader<TypeConfig> for MemoryLogReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let delay = self.0.lock().read_delay;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
         let inner = self.0.lock();
         let mut bytes = 0;
         let mut entries = Vec::new();

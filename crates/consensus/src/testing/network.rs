@@ -6,7 +6,11 @@ use std::{
     sync::Arc,
 };
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
+use futures::{
+    FutureExt, StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::Status;
@@ -112,6 +116,20 @@ impl LocalTransport {
         let _ = cuts.wait_for(|cuts| !cuts.contains(&(from, to))).await;
     }
 
+    /// Returns the next request to `to`. Like a connection whose window is full, a cut link stops
+    /// polling `requests` at any point.
+    async fn next_request<A>(&self, to: NodeId, requests: &mut BoxStream<'static, A>) -> Option<A> {
+        let mut cuts = self.network.0.cuts.subscribe();
+        loop {
+            self.wait_for_link(self.from, to).await;
+            tokio::select! {
+                biased;
+                _ = cuts.wait_for(|cuts| cuts.contains(&(self.from, to))) => {}
+                request = requests.next() => return request,
+            }
+        }
+    }
+
     fn connect(&self, to: NodeId) -> TransportResult<RaftInbound> {
         if self.network.exit_count(self.from) != self.exit_count {
             return Err(TransportError::Unreachable("the process has exited".into()));
@@ -146,13 +164,13 @@ impl LocalTransport {
             returning.wait_for_link(from, to).await;
             let inbound = returning.connect(to)?;
             let peer = inbound.clone();
-            let requests = requests.then(move |request| {
+            let requests = stream::unfold(requests, move |mut requests| {
                 let (outbound, peer) = (outbound.clone(), peer.clone());
                 async move {
-                    outbound.wait_for_link(from, to).await;
+                    let request = outbound.next_request(to, &mut requests).await?;
                     let reset = |_| Status::unavailable("connection reset");
-                    outbound.check_connection(to, &peer).map_err(reset)?;
-                    Ok(request)
+                    let checked = outbound.check_connection(to, &peer).map_err(reset);
+                    Some((checked.map(|()| request), requests))
                 }
             });
             let replies = call(&inbound, requests.boxed()).map_err(transport_error)?;

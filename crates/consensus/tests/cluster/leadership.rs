@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
-use trellis_consensus::{ChangeError, ProposeError, ReadError, Role};
+use trellis_consensus::{ChangeError, ConsensusSettings, ProposeError, ReadError, Role};
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
@@ -238,6 +238,22 @@ async fn a_diverged_node_refuses_a_leadership_transfer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_campaigns_again_after_a_transfer_to_a_dead_node() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let leader = cluster.leader().await;
+    let (dead, drained) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.stop(dead).await;
+    cluster.node(drained).consensus.allow_campaign(false);
+    let consensus = &cluster.node(leader).consensus;
+    let transfer = consensus.transfer_leader(NodeId(dead)).await;
+    transfer.expect("the node is the leader");
+    let index = cluster.put(1).await;
+    cluster.wait_for_agreement(index).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn campaign_now_elects_a_follower_after_the_leader_stops() {
     let mut cluster = Cluster::with_nodes(3).await;
     cluster.open_incarnation().await;
@@ -261,7 +277,8 @@ async fn campaign_now_elects_a_follower_after_the_leader_stops() {
         _ => Err(format!("{:?}", cluster.roles())),
     })
     .await;
-    println!("leads {:?} after it campaigned", start.elapsed());
+    let (elapsed, heartbeat) = (start.elapsed(), ConsensusSettings::default().heartbeat);
+    assert!(elapsed < heartbeat, "the voter kept its lease: {elapsed:?}");
     let index = cluster.put(1).await;
     cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;

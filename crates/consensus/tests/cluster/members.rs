@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures::FutureExt;
 use trellis_consensus::{
     Role, StateStore,
     testing::{MemoryLog, MemoryState},
@@ -116,6 +117,32 @@ async fn a_dead_voter_is_replaced_in_one_change() {
     assert_eq!(consensus.membership().voters, vec![expected]);
     let index = cluster.put(5).await;
     cluster.wait_for_agreement(index).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_leader_finishes_an_interrupted_replacement() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let old = cluster.leader().await;
+    let replaced = old % 3 + 1;
+    cluster.start(4, MemoryLog::new(), MemoryState::new()).await;
+    let consensus = cluster.node(old).consensus.clone();
+    let added = consensus.add_learner(member(4)).await;
+    added.expect("the learner is added");
+    // The caller's future proposes the second step, so dropping it interrupts the change.
+    let change = consensus.replace_voter(Some(NodeId(replaced)), NodeId(4));
+    assert_eq!(change.now_or_never(), None);
+    let index = cluster.put(1).await;
+    cluster.wait_for_agreement(index).await;
+    cluster.stop(old).await;
+
+    cluster.put(1).await;
+    let consensus = &cluster.node(cluster.leader().await).consensus;
+    let joint = consensus.membership().voters;
+    assert_eq!(joint.len(), 2, "{joint:?}");
+    consensus.finish_joint().await.expect("a majority of both");
+    assert_eq!(consensus.membership().voters, joint[1..]);
     cluster.shutdown().await;
 }
 

@@ -284,3 +284,57 @@ async fn apply_waits_until_the_state_store_has_capacity() {
     }
     cluster.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_with_a_stalled_apply_takes_a_bounded_amount_of_entries() {
+    static MEBIBYTE: [u8; 1 << 20] = [0; 1 << 20];
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let before = cluster.put(1).await;
+    cluster.wait_for_agreement(before).await;
+    let follower = cluster.node(cluster.leader().await % 3 + 1);
+    follower.state.set_windows_max(1);
+    follower.state.hold_windows(true);
+    let mut index = 0;
+    for seq in 2..42 {
+        index = cluster.propose(put_batch(seq, 1, &MEBIBYTE)).await;
+    }
+    // The leader gives up on several streams meanwhile, and none may raise the limit.
+    tokio::time::sleep(TEST_TIMEOUT).await;
+    let (_, last) = follower.log.index_range().expect("entries");
+    let unapplied = last - follower.applied();
+    assert!((1..=17).contains(&unapplied), "{unapplied} MiB");
+    follower.state.hold_windows(false);
+    cluster.wait_for_agreement(index).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_freezes_during_a_log_read_blocks_no_purge() {
+    let read_time = Duration::from_millis(50);
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let old = cluster.leader().await;
+    let (frozen, new) = (old % 3 + 1, (old + 1) % 3 + 1);
+    let node = cluster.node(old);
+    node.log.delay_reads(read_time);
+    let freeze = async {
+        tokio::time::sleep(read_time / 2).await;
+        cluster.network.isolate(NodeId(frozen));
+    };
+    let (index, ()) = tokio::join!(cluster.propose(put_batch(1, 1, b"")), freeze);
+
+    let transfer = node.consensus.transfer_leader(NodeId(new)).await;
+    transfer.expect("the node is the leader");
+    assert_eq!(cluster.leader_other_than(&[old]).await, new);
+    node.consensus.trigger_snapshot().await;
+    let snapshot = || node.consensus.metrics().snapshot.ok_or("none".into());
+    eventually("snapshot", snapshot).await;
+    node.consensus.purge(index).await;
+
+    // This needs the former leader's acknowledgement, which waits behind the purge.
+    cluster.propose(put_batch(2, 1, b"")).await;
+    let (first, _) = node.log.index_range().expect("entries");
+    assert_eq!(first, index + 1);
+    cluster.shutdown().await;
+}

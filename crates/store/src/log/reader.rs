@@ -3,13 +3,11 @@
 //! A disk read holds no lock, so the log may be truncated or purged meanwhile. The reader detects this with a counter
 //! and starts over.
 
-use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
-use futures::Stream;
 use openraft::OptionalSend;
 use openraft::storage::RaftLogReader;
 use trellis_consensus::raft::TypeConfig;
@@ -161,44 +159,10 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        // If `start` was purged meanwhile, the result begins at a later index, and openraft sends it anyway. The
-        // follower's `RaftInbound` rejects the gap, which ends the stream, and the next stream starts with a snapshot.
-        // An empty result would instead make openraft send heartbeats indefinitely.
         self.read(start..end, self.context.options.read_bytes).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         Ok(self.context.view.read().vote)
-    }
-
-    /// Streams entries to `apply` in chunks, so that a long backlog is never in memory all at once.
-    async fn entries_stream<RB>(
-        &mut self,
-        range: RB,
-    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let reader = self.clone();
-        let range = self.clamp(&range);
-        let initial = (reader, range, VecDeque::<Entry>::new());
-        futures::stream::try_unfold(initial, |(reader, range, mut buffered)| async move {
-            if buffered.is_empty() && !range.is_empty() {
-                let chunk = reader
-                    .read(range.clone(), reader.context.options.read_bytes)
-                    .await?;
-                if chunk.is_empty() {
-                    return Err(io::Error::other(format!(
-                        "entry {} was removed while it was read",
-                        range.start
-                    )));
-                }
-                buffered = chunk.into();
-            }
-            Ok(buffered.pop_front().map(|entry| {
-                let rest = codec::index(&entry) + 1..range.end;
-                (entry, (reader, rest, buffered))
-            }))
-        })
     }
 }
