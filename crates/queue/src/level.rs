@@ -9,7 +9,7 @@
 /// release share it. At a lower [`Machine::feature_level`](crate::Machine::feature_level), this binary produces the
 /// outcomes, rows and digests of that level. Level 0 means that the cluster is still bootstrapping, and behaves like
 /// level 1.
-pub const FEATURE_LEVEL: u32 = 4;
+pub const FEATURE_LEVEL: u32 = 5;
 
 /// From this level, managed queues follow ADR 0015 and ADR 0016: a cluster fault costs no attempt, messages with an
 /// ordered key are delivered in arrival order, and the state machine completes the deletion of a queue by itself.

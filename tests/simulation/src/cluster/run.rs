@@ -162,7 +162,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let out = File::create(history_path).map_err(describe_error)?;
     let net = Net::new(seed);
     // Below feature level 4, the proxy is only a load balancer.
-    let uses_proxy = earlier_level.is_none();
+    let uses_proxy = earlier_level.is_none_or(|level| level >= LEVEL_4);
     let clients = client_context(node_count, uses_proxy, &net, profile, Box::new(out), header);
     let mut world = World::new(seed, net, clients.clone(), NODE_LEASE)?;
     if let Some(level) = earlier_level {

@@ -7,7 +7,7 @@
 //! [`Machine::check`]: trellis_queue::Machine::check
 
 use proptest::{collection::vec, option, prelude::*};
-use trellis_queue::{
+use trellis_queue::{FEATURE_LEVEL, 
     EntryContent, LeaderCommand, Machine, NumberedCommand, Protocol, ResumeCommand, Row,
     WorkerInfo,
     managed::{
@@ -373,8 +373,8 @@ proptest! {
     #[test]
     fn every_message_is_accounted_for_whatever_happens(
         steps in vec((0..1_500_u64, 0..4_usize, 0..14_u32, command()), 1..120),
-        upgrade_at in prop_oneof![Just(0), 0..120_usize],
-        steps_at_level_3 in prop_oneof![Just(0), 0..120_usize],
+        // The number of steps before each upgrade, starting with that to level 3.
+        waits in vec(prop_oneof![2 => Just(0), 1 => 0..120_usize], FEATURE_LEVEL as usize - 2),
     ) {
         let (mut fixture, client) = setup_at_level(2);
         let mut sessions = vec![client, fixture.new_session(), fixture.new_session()];
@@ -382,7 +382,9 @@ proptest! {
         fixture.configure_queue(client, "a", two_retries());
         let mut now = 0;
         for (step, (ms, session, event, command)) in steps.into_iter().enumerate() {
-            for (level, at) in [(3, upgrade_at), (4, upgrade_at + steps_at_level_3)] {
+            let mut at = 0;
+            for (level, wait) in (3..).zip(&waits) {
+                at += wait;
                 if step == at {
                     // A restore raises the level by editing the rows instead, which must also yield a valid state.
                     let restored = Machine::load(fixture.machine.rows().map(|mut row| {
