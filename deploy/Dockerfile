@@ -16,7 +16,7 @@ RUN --mount=type=cache,target=/cache \
 
 # This base image provides the C and C++ libraries, CA certificates, and the user nonroot (65532).
 FROM gcr.io/distroless/cc-debian12:nonroot
-ARG VERSION=0.3.0
+ARG VERSION=0.4.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="trellis" \
       org.opencontainers.image.description="A replicated, highly available beanstalkd" \

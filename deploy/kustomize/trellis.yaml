@@ -6,7 +6,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -40,7 +40,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   maxUnavailable: 1
   selector:
@@ -56,7 +56,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -67,7 +67,7 @@ metadata:
     app.kubernetes.io/component: peers
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -92,7 +92,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   type: ClusterIP
   selector:
@@ -112,7 +112,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: trellis
     app.kubernetes.io/name: trellis
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
 spec:
   serviceName: trellis-peers
   replicas: 3
@@ -176,7 +176,7 @@ spec:
       - name: trellis
         args:
         - serve
-        image: trellis:0.3.0
+        image: trellis:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
