@@ -31,7 +31,7 @@ use tokio::{
     sync::Semaphore,
     time::sleep,
 };
-use trellis_service::{AccessControl, Overload, SEND_TIMEOUT};
+use trellis_service::{AccessControl, Endpoints, Overload, SEND_TIMEOUT};
 use trellis_tls::{ServerStream, ServerTls};
 
 use crate::stream::HttpStream;
@@ -59,7 +59,7 @@ pub(crate) struct Tls {
 /// The connection on which a request arrived.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
-    pub(crate) address: SocketAddr,
+    pub(crate) endpoints: Endpoints,
     /// Whether the connection exceeds the port's limit. It then serves only one request, which must not wait for
     /// messages.
     pub(crate) is_overflow: bool,
@@ -72,7 +72,7 @@ impl Connection {
     /// An in-process connection, which appears to come from the loopback address.
     pub(crate) fn local() -> Self {
         Self {
-            address: SocketAddr::from(([127, 0, 0, 1], 0)),
+            endpoints: Endpoints::LOOPBACK,
             is_overflow: false,
             is_tls: Arc::default(),
             is_upgrading: Arc::default(),
@@ -120,6 +120,10 @@ pub(crate) async fn serve(
         if !access.admits(address) || configure(&socket).is_err() {
             continue;
         }
+        // The listener's own address may be unspecified.
+        let Ok(server) = socket.local_addr() else {
+            continue;
+        };
         let (slot, is_overflow) = match Arc::clone(&regular).try_acquire_owned() {
             Ok(slot) => (slot, false),
             Err(_) => tokio::select! {
@@ -133,7 +137,7 @@ pub(crate) async fn serve(
             None => ServerStream::plain(socket),
         };
         let connection = Connection {
-            address,
+            endpoints: Endpoints::new(address.ip(), server.ip()),
             is_overflow,
             is_tls: socket.tls_flag(),
             is_upgrading: Arc::default(),
@@ -160,7 +164,7 @@ pub(crate) async fn serve_connection(
         .max_buf_size(HEAD_BYTES_MAX)
         // Otherwise hyper copies each response into a buffer that the connection keeps, outside of any budget.
         .writev(true);
-    let (routes, address) = (TowerToHyperService::new(routes), connection.address.ip());
+    let (routes, address) = (TowerToHyperService::new(routes), connection.endpoints.client());
     let service = service_fn(move |mut request: Request<Incoming>| {
         request
             .extensions_mut()

@@ -27,7 +27,7 @@ mod worker;
 
 pub use audit::AuditEntry;
 pub use auth::{
-    access::{AccessControl, Caller, PermissionError, TokenPolicy},
+    access::{AccessControl, Caller, Endpoints, PermissionError, TokenPolicy},
     authenticator::{Authenticator, VERIFY_INTERVAL},
     permissions::{Permission, Permissions},
     token_file::{AccessFile, GeneratedToken},

@@ -88,9 +88,8 @@ impl QueueService {
             if !caller.is_stale() {
                 return Ok(());
             }
-            let address = (caller.address(), 0).into();
             self.authorize(
-                &authenticator.authenticate(address, &raw.headers).await?,
+                &authenticator.authenticate(caller.endpoints(), &raw.headers).await?,
                 raw,
             )
         };

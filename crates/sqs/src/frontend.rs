@@ -1,13 +1,13 @@
 //! The path of a client's request: authenticate it before its body is read, verify its signature and decode it, then
 //! execute it.
 
-use std::{net::SocketAddr, time::SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
 use tokio::time::sleep;
 use trellis_api::{Code, Problem, RawResponse};
-use trellis_service::{Authenticator, Caller, Permit, QueueService, VERIFY_INTERVAL};
+use trellis_service::{Authenticator, Caller, Endpoints, Permit, QueueService, VERIFY_INTERVAL};
 
 use crate::{
     action::{Action, SEND_REQUEST_BYTES_MAX, TARGET_HEADER},
@@ -126,16 +126,16 @@ impl Frontend {
     /// Checks everything that does not depend on the body. The caller must pass an error response to [`Self::finish`].
     pub async fn admit(
         &self,
-        address: SocketAddr,
+        endpoints: Endpoints,
         request: &Parts,
     ) -> Result<AdmittedRequest, Box<RawResponse>> {
-        let admitted = self.authenticate(address, request, SystemTime::now()).await;
+        let admitted = self.authenticate(endpoints, request, SystemTime::now()).await;
         admitted.map_err(|error| Box::new(error.into_internal_response()))
     }
 
     async fn authenticate(
         &self,
-        address: SocketAddr,
+        endpoints: Endpoints,
         request: &Parts,
         arrived: SystemTime,
     ) -> Result<AdmittedRequest> {
@@ -152,7 +152,7 @@ impl Frontend {
         let key_id = authorization.as_ref().ok().map(Authorization::key_id);
         let caller = self
             .authenticator
-            .authenticate_key(address, headers, key_id)
+            .authenticate_key(endpoints, headers, key_id)
             .await;
         // A Query request may be a settlement too.
         let is_settlement = action.is_none_or(Action::is_settlement);
@@ -274,7 +274,7 @@ impl Frontend {
     async fn check_unchanged(&self, admitted: &AdmittedRequest, request: &Parts) -> Result<()> {
         let caller = &admitted.caller;
         let current = self
-            .authenticate((caller.address(), 0).into(), request, admitted.arrived)
+            .authenticate(caller.endpoints(), request, admitted.arrived)
             .await?;
         match current.caller.has_same_permissions(caller) {
             true => Ok(()),

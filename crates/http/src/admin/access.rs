@@ -1,8 +1,6 @@
 //! Access control of the admin port. It accepts only tokens from the access file, not replicated ones, so that it works
 //! without a quorum.
 
-use std::net::SocketAddr;
-
 use axum::{
     body::Bytes,
     extract::{ConnectInfo, FromRequest as _, Query, Request, State},
@@ -12,7 +10,7 @@ use axum::{
 };
 use serde_json::{Map, Value};
 use trellis_api::Problem;
-use trellis_service::{AccessControl, AuditEntry, Permission, PermissionError};
+use trellis_service::{AccessControl, AuditEntry, Endpoints, Permission, PermissionError};
 
 use super::actions::error_response;
 use crate::{
@@ -53,7 +51,7 @@ pub(crate) async fn require_admin(
     request: Request,
     next: Next,
 ) -> Response {
-    let caller = control.caller(connection.address, request.headers());
+    let caller = control.caller(connection.endpoints, request.headers());
     let operation = format!("{} {}", request.method(), request.uri().path());
     let mut entry = AuditEntry::new(&caller, &operation);
     if let Err(error) = caller.check(Permission::Cluster) {
@@ -107,7 +105,7 @@ pub(crate) async fn require_backup(
     request: Request,
     next: Next,
 ) -> Response {
-    match check_backup(&control, connection.address, request.headers()) {
+    match check_backup(&control, connection.endpoints, request.headers()) {
         Ok(()) => next.run(request).await,
         Err(error) => deny(error),
     }
@@ -115,13 +113,13 @@ pub(crate) async fn require_backup(
 
 fn check_backup(
     control: &AccessControl,
-    address: SocketAddr,
+    endpoints: Endpoints,
     headers: &HeaderMap,
 ) -> Result<(), PermissionError> {
     let is_direct = headers
         .get(header::HOST)
         .is_none_or(|host| host.to_str().is_ok_and(is_ip_or_localhost));
-    control.check_backup(address, headers, is_direct)
+    control.check_backup(endpoints, headers, is_direct)
 }
 
 fn deny(denied: PermissionError) -> Response {
@@ -148,21 +146,21 @@ mod tests {
             });
             let address = address.parse().expect("an address");
             let control = AccessControl::default();
-            check_backup(&control, address, &headers.collect()).is_ok()
+            check_backup(&control, Endpoints::new(address, address), &headers.collect()).is_ok()
         };
-        assert!(is_allowed("127.0.0.1:5", &[("host", "127.0.0.1:11302")]));
-        assert!(is_allowed("[::1]:5", &[("host", "[::1]:11302")]));
+        assert!(is_allowed("127.0.0.1", &[("host", "127.0.0.1:11302")]));
+        assert!(is_allowed("::1", &[("host", "[::1]:11302")]));
         assert!(is_allowed(
-            "[::ffff:127.0.0.1]:5",
+            "::ffff:127.0.0.1",
             &[("host", "localhost:11302")]
         ));
-        assert!(!is_allowed("10.0.0.1:5", &[("host", "127.0.0.1")]));
+        assert!(!is_allowed("10.0.0.1", &[("host", "127.0.0.1")]));
         assert!(!is_allowed(
-            "127.0.0.1:5",
+            "127.0.0.1",
             &[("x-forwarded-for", "10.0.0.1")]
         ));
         assert!(!is_allowed(
-            "127.0.0.1:5",
+            "127.0.0.1",
             &[("host", "page.example:11302")]
         ));
     }

@@ -72,7 +72,7 @@ pub(crate) async fn metrics(
         tracing::error!(%error, "cannot encode metrics");
     }
     static UNREAD: LazyLock<Budget> = LazyLock::new(|| Budget::new(UNREAD_BYTES_MAX));
-    respond(&UNREAD, connection.address.ip(), text)
+    respond(&UNREAD, connection.endpoints.client(), text)
 }
 
 /// Charges a scrape to `budget` until it has been sent, or refuses it if the client's share is used up.

@@ -205,7 +205,7 @@ pub(crate) async fn admit(
 ) -> Response {
     let headers = request.headers();
     let authenticator = &admission.0.authenticator;
-    let caller = authenticator.authenticate(client.address, headers).await;
+    let caller = authenticator.authenticate(client.endpoints, headers).await;
     if caller.is_err() {
         authenticator.report_unverified(request.method(), request.uri().path());
     }

@@ -173,7 +173,7 @@ async fn work(
     client.start_upgrade();
     let auth = WorkerAuth::Client {
         authenticator: admission.authenticator().clone(),
-        address: client.address,
+        endpoints: client.endpoints,
         headers: request.into_parts().0.headers,
         connection,
     };

@@ -44,7 +44,7 @@ async fn call(
     let Some(ConnectInfo(client)) = parts.extensions.get::<ConnectInfo<Connection>>() else {
         return Err(refuse(Problem::unexpected()));
     };
-    let mut admitted: AdmittedRequest = frontend.admit(client.address, parts).await?;
+    let mut admitted: AdmittedRequest = frontend.admit(client.endpoints, parts).await?;
     admitted.caller = admission
         .check_caller(admitted.caller, client, &parts.headers)
         .map_err(refuse)?;

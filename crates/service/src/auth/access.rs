@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, LazyLock},
     time::Duration,
 };
@@ -32,10 +32,54 @@ pub enum TokenPolicy {
     /// No client needs a token: the port trusts all of them.
     #[default]
     Nobody,
-    /// All clients need a token, except those that connect directly from this machine.
+    /// All clients need a token, except those that connect directly over loopback.
     Remote,
     /// All clients need a token.
     All,
+}
+
+/// The addresses at both ends of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Endpoints {
+    client: IpAddr,
+    /// Whether both addresses are loopback addresses. The client's alone proves nothing: Istio's
+    /// sidecar passes the requests of other pods to the pod's address from 127.0.0.6.
+    is_loopback: bool,
+}
+
+impl Endpoints {
+    /// A connection from 127.0.0.1 to itself.
+    pub const LOOPBACK: Self = Self {
+        client: IpAddr::V4(Ipv4Addr::LOCALHOST),
+        is_loopback: true,
+    };
+
+    /// A connection from `client` to `server`. An IPv4-mapped address counts as IPv4.
+    pub fn new(client: IpAddr, server: IpAddr) -> Self {
+        let client = client.to_canonical();
+        Self {
+            client,
+            is_loopback: client.is_loopback() && server.to_canonical().is_loopback(),
+        }
+    }
+
+    /// A client that is not connected to a port of this node.
+    fn remote(client: IpAddr) -> Self {
+        Self {
+            client,
+            is_loopback: false,
+        }
+    }
+
+    /// The client's address.
+    pub fn client(self) -> IpAddr {
+        self.client
+    }
+
+    /// Whether a request comes from this machine, and not through a proxy.
+    fn is_local(self, headers: &HeaderMap) -> bool {
+        self.is_loopback && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
+    }
 }
 
 /// The access rules of one port.
@@ -54,7 +98,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct Caller {
     control: AccessControl,
-    address: IpAddr,
+    endpoints: Endpoints,
     /// Whether the port's policy grants the caller all permissions without a token.
     is_trusted: bool,
     is_forwarded: bool,
@@ -108,19 +152,19 @@ impl AccessControl {
 
     /// Identifies a caller. Only the tokens of the access file are recognized; the `Authenticator` adds the replicated
     /// ones.
-    pub fn caller(&self, address: SocketAddr, headers: &HeaderMap) -> Caller {
+    pub fn caller(&self, endpoints: Endpoints, headers: &HeaderMap) -> Caller {
         let token = match &self.0.file {
             Some(file) => file.bearer(headers),
             None => token_file::bearer(headers).and(Err(TokenError::Invalid)),
         };
         let is_trusted = match self.0.policy {
             TokenPolicy::Nobody => true,
-            TokenPolicy::Remote => is_local(address.ip(), headers),
+            TokenPolicy::Remote => endpoints.is_local(headers),
             TokenPolicy::All => false,
         };
         Caller {
             control: self.clone(),
-            address: address.ip().to_canonical(),
+            endpoints,
             is_trusted,
             is_forwarded: false,
             may_wait: true,
@@ -137,7 +181,7 @@ impl AccessControl {
     /// As [`Self::caller`], for a request that names an access key instead of a bearer token.
     pub(crate) fn key_caller(
         &self,
-        address: SocketAddr,
+        endpoints: Endpoints,
         headers: &HeaderMap,
         key_id: Option<&str>,
     ) -> Caller {
@@ -147,7 +191,7 @@ impl AccessControl {
             (Some(_), None) => Err(TokenError::Invalid),
         };
         let identity = key_id.and_then(token_file::token_id_of_key);
-        let caller = self.caller(address, headers);
+        let caller = self.caller(endpoints, headers);
         match caller.is_trusted {
             // The signature of a trusted client is not verified, so its access key ID does not identify it.
             true => Caller {
@@ -169,13 +213,13 @@ impl AccessControl {
     /// Otherwise a web page could use DNS rebinding to make a local browser send the request.
     pub fn check_backup(
         &self,
-        address: SocketAddr,
+        endpoints: Endpoints,
         headers: &HeaderMap,
         is_direct: bool,
     ) -> Result<(), PermissionError> {
-        let mut caller = self.caller(address, headers);
+        let mut caller = self.caller(endpoints, headers);
         if self.0.policy == TokenPolicy::Nobody {
-            caller.is_trusted = is_direct && is_local(address.ip(), headers);
+            caller.is_trusted = is_direct && endpoints.is_local(headers);
         }
         caller.check(Permission::Backup)
     }
@@ -201,12 +245,6 @@ static PEER_ACCESS: LazyLock<AccessControl> = LazyLock::new(AccessControl::defau
 
 /// With one of these headers, the connection's address is not the client's.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
-
-/// Whether the request comes from this machine, and not through a proxy.
-fn is_local(address: IpAddr, headers: &HeaderMap) -> bool {
-    address.to_canonical().is_loopback()
-        && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
-}
 
 impl Caller {
     /// Whether the caller has a permission.
@@ -283,7 +321,7 @@ impl Caller {
         self.control
             .0
             .refused_requests
-            .record(&format_args!("{}: {reason}", self.address));
+            .record(&format_args!("{}: {reason}", self.address()));
     }
 
     /// Whether the caller has a valid token.
@@ -322,7 +360,7 @@ impl Caller {
             .filter(|identity| self.has_token() && *identity != ANONYMOUS)
         {
             Some(identity) => identity.to_owned(),
-            None => self.address.to_string(),
+            None => self.address().to_string(),
         }
     }
 
@@ -336,7 +374,7 @@ impl Caller {
         ForwardedCaller {
             name: self.name().to_owned(),
             permissions,
-            address: self.address.to_string(),
+            address: self.address().to_string(),
             identity: self.identity.clone(),
             worker_name: self.worker_name.clone(),
         }
@@ -347,7 +385,7 @@ impl Caller {
         let entry = TokenRecord::verified("a node of another group".to_owned(), Permissions::all());
         Self {
             control: PEER_ACCESS.clone(),
-            address: IpAddr::from([0; 4]),
+            endpoints: Endpoints::remote(IpAddr::from([0; 4])),
             is_trusted: false,
             is_forwarded: false,
             may_wait: true,
@@ -368,7 +406,7 @@ impl Caller {
         let permissions = Permissions::parse(&caller.permissions).ok()?;
         Some(Self {
             control: PEER_ACCESS.clone(),
-            address: caller.address.parse().ok()?,
+            endpoints: Endpoints::remote(caller.address.parse().ok()?),
             is_trusted: false,
             is_forwarded: true,
             may_wait: true,
@@ -389,7 +427,7 @@ impl Caller {
         let token = Some(self.name()).filter(|name| *name != ANONYMOUS);
         Arc::new(WorkerInfo {
             protocol,
-            address: self.address.to_string(),
+            address: self.address().to_string(),
             name: self.worker_name.clone(),
             token: token.map(sanitize_worker_text).unwrap_or_default(),
         })
@@ -397,7 +435,12 @@ impl Caller {
 
     /// The client's address.
     pub fn address(&self) -> IpAddr {
-        self.address
+        self.endpoints.client
+    }
+
+    /// The ends of the caller's connection, with which its token is verified again.
+    pub fn endpoints(&self) -> Endpoints {
+        self.endpoints
     }
 }
 
@@ -416,6 +459,39 @@ pub(crate) fn token_id(headers: &HeaderMap) -> Option<&str> {
 
 impl fmt::Debug for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} at {}", self.name(), self.address)
+        write!(f, "{:?} at {}", self.name(), self.address())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_caller_is_local_only_if_both_ends_are_loopback_addresses() {
+        let port = |policy| AccessControl::new(AllowList::default(), policy, None);
+        let (remote, open) = (port(TokenPolicy::Remote), port(TokenPolicy::Nobody));
+        let headers = HeaderMap::new();
+        for (client, server, is_local) in [
+            ("127.0.0.1", "127.0.0.1", true),
+            ("127.0.0.6", "127.0.1.1", true),
+            ("::1", "::1", true),
+            ("::ffff:127.0.0.1", "::ffff:127.0.0.1", true),
+            ("127.0.0.6", "192.0.2.1", false),
+            ("::ffff:127.0.0.6", "::ffff:192.0.2.1", false),
+            ("::1", "2001:db8::1", false),
+            ("192.0.2.1", "127.0.0.1", false),
+        ] {
+            let ends = Endpoints::new(client.parse().expect(client), server.parse().expect(server));
+            let caller = remote.caller(ends, &headers);
+            let trusted = [
+                caller.is_identified(),
+                remote.caller(caller.endpoints(), &headers).is_identified(),
+                remote.key_caller(ends, &headers, None).is_identified(),
+                remote.check_backup(ends, &headers, true).is_ok(),
+                open.check_backup(ends, &headers, true).is_ok(),
+            ];
+            assert_eq!(trusted, [is_local; 5], "from {client} to {server}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Authenticates clients against the access file and the replicated tokens.
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use http::{HeaderMap, Method};
 use trellis_api::{
@@ -10,7 +10,7 @@ use trellis_api::{
 use trellis_types::TubeName;
 
 use super::{
-    access::{AccessControl, Caller, token_id},
+    access::{AccessControl, Caller, Endpoints, token_id},
     token_cache::TokenCache,
 };
 use crate::local::LocalQueues;
@@ -40,10 +40,10 @@ impl Authenticator {
     /// no permissions, unless the port trusts it.
     pub async fn authenticate(
         &self,
-        address: SocketAddr,
+        endpoints: Endpoints,
         headers: &HeaderMap,
     ) -> Result<Caller, Problem> {
-        let caller = self.access.caller(address, headers);
+        let caller = self.access.caller(endpoints, headers);
         let Some(id) = token_id(headers).filter(|_| !caller.is_identified()) else {
             return Ok(caller);
         };
@@ -80,11 +80,11 @@ impl Authenticator {
     /// request's signature with [`Caller::secret_of`].
     pub async fn authenticate_key(
         &self,
-        address: SocketAddr,
+        endpoints: Endpoints,
         headers: &HeaderMap,
         key_id: Option<&str>,
     ) -> Result<Caller, Problem> {
-        let caller = self.access.key_caller(address, headers, key_id);
+        let caller = self.access.key_caller(endpoints, headers, key_id);
         let Some((key_id, id)) = key_id
             .zip(caller.identity())
             .filter(|_| !caller.is_identified())

@@ -1,12 +1,10 @@
 //! The identity of a worker.
 
-use std::net::SocketAddr;
-
 use http::{HeaderMap, header::AUTHORIZATION};
 use trellis_api::{Problem, tokens::Access};
 
 use crate::{
-    auth::{access::Caller, authenticator::Authenticator, permissions::Permission},
+    auth::{access::{Caller, Endpoints}, authenticator::Authenticator, permissions::Permission},
     budget::Permit,
 };
 
@@ -16,8 +14,8 @@ pub enum WorkerAuth {
     Client {
         /// The authenticator of the port that the worker connected to.
         authenticator: Authenticator,
-        /// The worker's address.
-        address: SocketAddr,
+        /// The ends of the worker's connection.
+        endpoints: Endpoints,
         /// The headers of the request that opened the connection.
         headers: HeaderMap,
         /// Counts the connection against the client's share of the port's connections.
@@ -36,10 +34,10 @@ impl WorkerAuth {
         match self {
             Self::Client {
                 authenticator,
-                address,
+                endpoints,
                 headers,
                 ..
-            } => authenticator.authenticate(*address, headers).await,
+            } => authenticator.authenticate(*endpoints, headers).await,
             Self::Forwarded(caller) => Ok(caller.clone()),
         }
     }

@@ -13,7 +13,7 @@ use trellis_api::{
     routes::{CreateToken, PutQueue},
 };
 use trellis_push::{Push, PushMetrics, PushSettings, UrlPolicy};
-use trellis_service::{AccessControl, Authenticator, Caller, QueueService, TokenPolicy};
+use trellis_service::{AccessControl, Authenticator, Caller, Endpoints, QueueService, TokenPolicy};
 use trellis_types::{AllowList, GroupId, Network, TubeName};
 
 use trellis_harness::nodes::Cluster;
@@ -121,7 +121,7 @@ impl Group {
         }
         let access = AccessControl::new(AllowList::default(), TokenPolicy::All, None);
         let authenticator = Authenticator::new(self.service.local().clone(), access);
-        self.run(authenticator.authenticate(([127, 0, 0, 1], 0).into(), &headers))
+        self.run(authenticator.authenticate(Endpoints::LOOPBACK, &headers))
             .expect("a caller")
     }
 }
