@@ -27,7 +27,7 @@ pub enum Exit {
     /// The data directory cannot be created, or another process has locked it.
     DataDir = 73,
     /// A disk write or sync failed or hung, so the node stopped. Check the disk before restarting it. Other commands
-    /// use it for a file that they cannot read or write.
+    /// use it for a file that they cannot read or write, including standard output.
     Disk = 74,
     /// A temporary failure, such as an interrupted command or a node that must restart to rejoin its cluster. A retry
     /// may succeed.

@@ -2,6 +2,9 @@
 //!
 //! Doc comments on clap arguments are the `--help` texts.
 
+// These macros panic if a write fails. Use the functions of `output` instead.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod admin;
 pub mod aliases;
 pub mod args;

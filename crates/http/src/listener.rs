@@ -164,7 +164,10 @@ pub(crate) async fn serve_connection(
         .max_buf_size(HEAD_BYTES_MAX)
         // Otherwise hyper copies each response into a buffer that the connection keeps, outside of any budget.
         .writev(true);
-    let (routes, address) = (TowerToHyperService::new(routes), connection.endpoints.client());
+    let (routes, address) = (
+        TowerToHyperService::new(routes),
+        connection.endpoints.client(),
+    );
     let service = service_fn(move |mut request: Request<Incoming>| {
         request
             .extensions_mut()

@@ -89,7 +89,9 @@ impl QueueService {
                 return Ok(());
             }
             self.authorize(
-                &authenticator.authenticate(caller.endpoints(), &raw.headers).await?,
+                &authenticator
+                    .authenticate(caller.endpoints(), &raw.headers)
+                    .await?,
                 raw,
             )
         };

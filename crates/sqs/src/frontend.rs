@@ -129,7 +129,9 @@ impl Frontend {
         endpoints: Endpoints,
         request: &Parts,
     ) -> Result<AdmittedRequest, Box<RawResponse>> {
-        let admitted = self.authenticate(endpoints, request, SystemTime::now()).await;
+        let admitted = self
+            .authenticate(endpoints, request, SystemTime::now())
+            .await;
         admitted.map_err(|error| Box::new(error.into_internal_response()))
     }
 

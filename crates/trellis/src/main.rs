@@ -3,6 +3,9 @@
 //!
 //! Only this crate reads the server's configuration. The lower layers receive validated settings.
 
+// These macros panic if a write fails. Use the functions of `trellis_cli::output` instead.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 mod args;
 mod backup;
 mod commands;
@@ -23,6 +26,7 @@ use clap::FromArgMatches as _;
 use trellis_cli::{
     aliases,
     exit::{self, Exit},
+    output,
 };
 
 use args::Cli;
@@ -55,21 +59,19 @@ fn parse_args() -> Result<Cli, clap::Error> {
 }
 
 fn main() -> ExitCode {
-    let cli = match parse_args() {
-        Ok(cli) => cli,
-        Err(error) => {
-            // clap also reports `--help` and `--version` as errors.
-            let exit = if error.use_stderr() {
-                Exit::Usage
-            } else {
-                Exit::Done
-            };
-            // A closed pipe must not change the exit code.
+    let result = match parse_args() {
+        Ok(cli) => commands::run(cli.command),
+        Err(error) if error.use_stderr() => {
             let _ = error.print();
-            return exit.into();
+            return Exit::Usage.into();
+        }
+        // clap also reports `--help` and `--version` as errors.
+        Err(help) => {
+            output::print_with(|| help.print());
+            Ok(())
         }
     };
-    match commands::run(cli.command) {
+    match result.and_then(|()| output::check_printed()) {
         Ok(()) => Exit::Done.into(),
         Err(failure) => {
             telemetry::print_exit_reason(&failure);

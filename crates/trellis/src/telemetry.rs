@@ -78,7 +78,7 @@ pub(crate) fn init_logging(filter: &str, is_json: bool, tag: Option<String>) {
         builder.try_init()
     };
     if let Err(error) = result {
-        eprintln!("trellis: cannot initialize logging: {error}");
+        print_error(&format!("cannot initialize logging: {error}"), None);
     }
 }
 

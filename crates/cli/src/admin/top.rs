@@ -16,7 +16,7 @@ use crate::{
     args::AdminArgs,
     client::Client,
     exit::Failure,
-    output::{print, table::queue_table, unreachable_groups_warning},
+    output::{check_printed, print, table::queue_table, unreachable_groups_warning},
 };
 
 /// The sort order of tubes.
@@ -63,6 +63,7 @@ pub fn top(admin: &AdminArgs, interval_s: u64) -> Result<(), Failure> {
         let clear = if previous.is_none() { CLEAR_SCREEN } else { "" };
         let lines = screen.replace('\n', CLEAR_LINE_END);
         print(&format!("{clear}{HOME}{lines}{CLEAR_BELOW}"));
+        check_printed()?;
         previous = Some((now, sent));
         thread::sleep(Duration::from_secs(interval_s));
     }

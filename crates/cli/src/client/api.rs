@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     exit::{Exit, Failure},
-    output::{print, unreachable_groups_warning},
+    output::{print, print_stderr, unreachable_groups_warning},
 };
 
 /// A successful response. It is parsed on demand, so `--json` also works for values that this release does not know.
@@ -104,7 +104,7 @@ impl Client {
             && let Ok(response) = serde_json::from_str(text)
             && let Some(warning) = unreachable_groups_warning(&response)
         {
-            self.partial_warning.call_once(|| eprint!("{warning}"));
+            self.partial_warning.call_once(|| print_stderr(&warning));
         }
     }
 }

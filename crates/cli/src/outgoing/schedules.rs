@@ -18,7 +18,7 @@ use crate::{
     args::CommonArgs,
     client::{ClientError, Response, invalid_response},
     exit::{Exit, Failure},
-    output::{notice, print, table::align_columns, value_text},
+    output::{check_secret_printed, notice, print, table::align_columns, value_text},
 };
 
 /// Runs a subcommand of `trellis schedules`.
@@ -128,7 +128,11 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
             format_secret(schedule.secret.as_deref(), &schedule.queue) + &format_next_runs(schedule)
         }
         false => format_next_runs(schedule),
-    })
+    })?;
+    if has_secret && response.parse()?.secret.is_some() {
+        check_secret_printed()?;
+    }
+    Ok(())
 }
 
 /// The next run times in the schedule's zone, so that they match its cron expression.

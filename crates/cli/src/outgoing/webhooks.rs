@@ -14,7 +14,10 @@ use crate::{
     args::CommonArgs,
     client::{invalid_response, queue_name},
     exit::{Exit, Failure},
-    output::{consumer::delivery_problem, format_duration, one_line, print, table::align_columns},
+    output::{
+        check_secret_printed, consumer::delivery_problem, format_duration, one_line, print,
+        table::align_columns,
+    },
     queues::all_queues,
 };
 
@@ -60,7 +63,11 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
                     ),
                     None => text,
                 }
-            })
+            })?;
+            if !has_secret && response.parse()?.secret.is_some() {
+                check_secret_printed()?;
+            }
+            Ok(())
         }
         WebhooksCommand::List { common } => list(&common),
         WebhooksCommand::Remove { queue, common } => {
@@ -81,7 +88,8 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
                 RotateSecret::request(queue_name(&queue)?, Rotation { overlap_s: overlap });
             common.print(&common.connect()?.call(&request)?, |consumer| {
                 format_secret(consumer.secret.as_deref(), &queue) + &format_overlap(overlap, &queue)
-            })
+            })?;
+            check_secret_printed()
         }
     }
 }

@@ -2,11 +2,15 @@
 
 pub(crate) mod consumer;
 pub(crate) mod json;
+mod streams;
 pub(crate) mod table;
 mod text;
 
+pub use streams::{
+    check_printed, check_secret_printed, notice, print, print_stderr, print_with, write_stdout,
+};
 pub use table::align_columns;
 pub(crate) use text::{
     format_duration, format_milliseconds, one_line, setting_change, unreachable_groups_warning,
 };
-pub use text::{job_count, message_count, notice, print, value_text};
+pub use text::{job_count, message_count, value_text};

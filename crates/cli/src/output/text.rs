@@ -1,14 +1,6 @@
-//! Printing, and formatting of single values.
-
-use std::io::{self, Write as _};
+//! Formatting of single values.
 
 use serde_json::Value;
-
-/// Writes to standard output, ignoring a closed pipe.
-pub fn print(text: &str) {
-    let mut out = io::stdout().lock();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
-}
 
 /// Formats a count as `1 message` or `3 messages`.
 pub fn message_count(messages: u64) -> String {
@@ -42,11 +34,6 @@ pub(crate) fn setting_change(name: &str, old: &Value, new: &Value) -> String {
         _ => "",
     };
     format!("{name} {} -> {}{effect}", value_text(old), value_text(new))
-}
-
-/// Writes a line to standard error. Unlike `eprintln!`, it does not panic on a closed pipe.
-pub fn notice(text: &str) {
-    let _ = io::stderr().write_all(format!("trellis: {text}\n").as_bytes());
 }
 
 /// Replaces control characters with spaces, so that text from a server or a file cannot break a line or send escape

@@ -26,7 +26,7 @@ use crate::{
     confirm::{ConfirmArgs, accept_loss},
     exit::{Exit, Failure},
     interrupt::interrupt_flag,
-    output::{notice, one_line, print},
+    output::{check_printed, notice, one_line, print},
 };
 use file::Project;
 use step::{Change, Step};
@@ -89,7 +89,8 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     let stop = interrupt_flag()?;
     let proceed = || match stop.load(Ordering::SeqCst) {
         true => Err(Failure::new(Exit::Temporary, "interrupted")),
-        false => Ok(!dry_run),
+        // A further step could create a secret that cannot be shown.
+        false => check_printed().map(|()| !dry_run),
     };
     let (mut queues, mut schedules) = (Vec::new(), Vec::new());
     let apply = || -> Result<(), Failure> {
@@ -99,7 +100,7 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
                     .map_err(|failure| failure.context(&step.name))?;
             }
             print_text(step.describe("queue"));
-            queues.push(step);
+            queues.push_mut(step).check_secret_printed()?;
         }
         for (mut step, request) in planned_schedules {
             if proceed()? {
@@ -107,7 +108,7 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
                     .map_err(|failure| failure.context(format!("schedule {}", step.name)))?;
             }
             print_text(step.describe("schedule"));
-            schedules.push(step);
+            schedules.push_mut(step).check_secret_printed()?;
         }
         Ok(())
     };
@@ -130,6 +131,10 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
             report["error"] = failure.message.as_str().into();
         }
         print(&format!("{report}\n"));
+        queues
+            .iter()
+            .chain(&schedules)
+            .try_for_each(Step::check_secret_printed)?;
     }
     result?;
     print_text(match dry_run {

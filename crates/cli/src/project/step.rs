@@ -7,7 +7,8 @@ use serde_json::{Map, Value};
 
 use super::consumer::CONSUMER;
 use crate::{
-    output::{one_line, setting_change, value_text},
+    exit::Failure,
+    output::{check_secret_printed, one_line, setting_change, value_text},
     sqs_attributes::SQS,
 };
 
@@ -58,6 +59,13 @@ fn differs(key: &str, desired: &Value, current: &Value) -> bool {
 }
 
 impl Step {
+    /// Fails if the step has generated a secret and output was lost.
+    pub(super) fn check_secret_printed(&self) -> Result<(), Failure> {
+        self.secret
+            .as_ref()
+            .map_or(Ok(()), |_| check_secret_printed())
+    }
+
     /// Compares the desired settings with `current`, which is null if the queue or schedule does not exist.
     pub(super) fn diff(name: &str, desired: Map<String, Value>, current: &Value) -> Self {
         let settings = desired

@@ -27,7 +27,7 @@ use crate::{
     client::{Client, ClientError, queue_name},
     confirm::{ConfirmArgs, confirmed},
     exit::{Exit, Failure},
-    output::{message_count, notice, print},
+    output::{message_count, notice, print, print_stderr},
 };
 
 /// An action and its wording in the output.
@@ -441,7 +441,7 @@ impl BulkAction<'_> {
                 _ => break,
             }
             if io::stderr().is_terminal() {
-                eprintln!("{done} of {count}");
+                print_stderr(&format!("{done} of {count}\n"));
             }
         }
         self.report(done, count, common);

@@ -28,7 +28,7 @@ use crate::{
     decode::{decode, decode_from_line},
     exit::{Exit, Failure},
     interrupt::interrupt_flag,
-    output::{message_count, notice, print},
+    output::{check_printed, message_count, notice, print},
 };
 
 /// A message body from the input.
@@ -211,6 +211,7 @@ impl<'a> Sender<'a> {
             if stop.load(Ordering::SeqCst) {
                 return Err(Failure::new(Exit::Temporary, "interrupted").context(unsent));
             }
+            check_printed().map_err(|failure| failure.context(&unsent))?;
             let response = self.post(batch).map_err(|error| match error.is_uncertain() {
                 true => error.failure.context(format!("{}; lines {first} to {last} may or may not have been sent, and no later line was", progress(sent))),
                 false => error.failure.context(unsent),

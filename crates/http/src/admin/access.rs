@@ -146,7 +146,12 @@ mod tests {
             });
             let address = address.parse().expect("an address");
             let control = AccessControl::default();
-            check_backup(&control, Endpoints::new(address, address), &headers.collect()).is_ok()
+            check_backup(
+                &control,
+                Endpoints::new(address, address),
+                &headers.collect(),
+            )
+            .is_ok()
         };
         assert!(is_allowed("127.0.0.1", &[("host", "127.0.0.1:11302")]));
         assert!(is_allowed("::1", &[("host", "[::1]:11302")]));
@@ -155,13 +160,7 @@ mod tests {
             &[("host", "localhost:11302")]
         ));
         assert!(!is_allowed("10.0.0.1", &[("host", "127.0.0.1")]));
-        assert!(!is_allowed(
-            "127.0.0.1",
-            &[("x-forwarded-for", "10.0.0.1")]
-        ));
-        assert!(!is_allowed(
-            "127.0.0.1",
-            &[("host", "page.example:11302")]
-        ));
+        assert!(!is_allowed("127.0.0.1", &[("x-forwarded-for", "10.0.0.1")]));
+        assert!(!is_allowed("127.0.0.1", &[("host", "page.example:11302")]));
     }
 }

@@ -4,7 +4,11 @@ use http::{HeaderMap, header::AUTHORIZATION};
 use trellis_api::{Problem, tokens::Access};
 
 use crate::{
-    auth::{access::{Caller, Endpoints}, authenticator::Authenticator, permissions::Permission},
+    auth::{
+        access::{Caller, Endpoints},
+        authenticator::Authenticator,
+        permissions::Permission,
+    },
     budget::Permit,
 };
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use trellis_cli::output::{align_columns, print};
+use trellis_cli::output::{align_columns, notice, print};
 use trellis_rpc::{ClusterId, pb::BackupHeader};
 use trellis_store::{BackupError, BackupLineage, BackupReader};
 use trellis_types::GroupId;
@@ -168,7 +168,7 @@ pub(crate) fn with_latest<T>(
     for entry in entries {
         match attempt(&entry.path) {
             Err(failure) if failure.exit == Exit::Damaged => {
-                eprintln!("trellis: skipping a backup: {}", failure.message);
+                notice(&format!("skipping a backup: {}", failure.message));
             }
             result => return result,
         }

@@ -11,6 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use trellis_cli::output::write_stdout;
 use trellis_store::BackupReader;
 
 use crate::{
@@ -255,13 +256,6 @@ fn is_abandoned(dir: &Path, name: &str) -> bool {
 fn belongs_to(path: &Path, cluster: &[u8]) -> bool {
     let opened = File::open(path).ok().map(BackupReader::open);
     opened.is_some_and(|reader| reader.is_ok_and(|reader| reader.header().cluster == cluster))
-}
-
-/// Writes `bytes` to standard output and flushes it. Unlike `print!`, it returns errors.
-fn write_stdout(bytes: &[u8]) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    out.write_all(bytes)?;
-    out.flush()
 }
 
 #[cfg(test)]

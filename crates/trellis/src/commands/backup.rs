@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 use trellis_cli::{
     client::Client,
-    output::{job_count, print},
+    output::{job_count, notice, print, print_stderr},
 };
 use trellis_store::{BackupError, BackupReader};
 use trellis_types::GroupId;
@@ -54,7 +54,7 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     let report = download(args, &args.admin.connect()?, None, target)?;
     match args.json {
         // Standard output carries the backup, so the report goes to standard error.
-        _ if is_stdout => eprint!("{}", summary::format_saved(&report)),
+        _ if is_stdout => print_stderr(&summary::format_saved(&report)),
         true => print(&format!("{report:#}\n")),
         false => print(&summary::format_saved(&report)),
     }
@@ -173,10 +173,10 @@ fn download(
         .filter(|_| args.keep.is_some())
         && let Err(refusal) = directory::with_latest(parent, None, |_| Ok(()))
     {
-        eprintln!(
-            "trellis: warning: a restore from this directory would be refused: {}",
+        notice(&format!(
+            "warning: a restore from this directory would be refused: {}",
             refusal.message
-        );
+        ));
     }
 
     let mut report = summary::to_json(
@@ -214,7 +214,7 @@ fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
     match target.finish()? {
         Some(_) => print(&summary),
         // Standard output carries the backup, so the summary goes to standard error.
-        None => eprint!("{summary}"),
+        None => print_stderr(&summary),
     }
     Ok(())
 }

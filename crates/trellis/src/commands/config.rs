@@ -1,5 +1,7 @@
 //! `trellis config`: validates or prints the configuration of `serve`.
 
+use trellis_cli::output::print;
+
 use crate::{
     args::ConfigCommand,
     config::settings::load_settings,
@@ -19,13 +21,16 @@ pub(super) fn run(command: ConfigCommand) -> Result<(), Failure> {
             if !skip_files {
                 PortSecurity::open(&settings)?;
             }
-            println!("the configuration of {} is valid", settings.name);
+            print(&format!(
+                "the configuration of {} is valid\n",
+                settings.name
+            ));
         }
         ConfigCommand::Show(args) => {
             let (loaded, settings) = load_settings(&args)?;
             let text = toml::to_string(&settings.effective_config(loaded.config))
                 .map_err(|error| Failure::new(Exit::Defect, error.to_string()))?;
-            print!("{text}");
+            print(&text);
         }
     }
     Ok(())

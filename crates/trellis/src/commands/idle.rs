@@ -1,5 +1,7 @@
 //! `trellis idle`: keeps a container running, so that offline commands can be executed in it.
 
+use trellis_cli::output::print_stderr;
+
 use crate::{
     exit::{Exit, Failure},
     serve::signals::{SignalAction, Signals},
@@ -13,7 +15,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
     runtime.block_on(async {
         let mut signals = Signals::new()?;
-        eprintln!("idle until SIGTERM or SIGINT; no node is running");
+        print_stderr("idle until SIGTERM or SIGINT; no node is running\n");
         while signals.next().await != SignalAction::Stop {}
         Ok(())
     })

@@ -28,7 +28,7 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
 };
-use trellis_cli::output::{notice, print};
+use trellis_cli::output::{check_printed, notice, print};
 
 use crate::{
     args::LocalArgs,
@@ -236,6 +236,10 @@ impl LocalCluster {
                         }
                     } else if let Some(addresses) = &self.addresses {
                         print(&format!("{addresses}\n"));
+                        // Nobody can use a cluster whose addresses are lost.
+                        if check_printed().is_err() {
+                            break;
+                        }
                     } else {
                         self.print_progress(&format!(
                             "dashboard: http://127.0.0.1:{}/",

@@ -1,8 +1,9 @@
 //! Generates shell completions and man pages from the same clap definition as `--help`.
 
-use std::{io, path::Path};
+use std::path::Path;
 
 use clap_complete::Shell;
+use trellis_cli::output::print;
 
 use crate::{
     args::help,
@@ -11,7 +12,10 @@ use crate::{
 
 /// Runs `trellis completions SHELL`.
 pub(crate) fn completions(shell: Shell) {
-    clap_complete::generate(shell, &mut help::command(), "trellis", &mut io::stdout());
+    // The generator panics if a write fails.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut help::command(), "trellis", &mut script);
+    print(&String::from_utf8_lossy(&script));
 }
 
 /// Runs `trellis man DIR`, which writes `trellis.1` and a page for each command.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::json;
-use trellis_cli::output::{job_count, print};
+use trellis_cli::output::{job_count, print, print_stderr};
 use trellis_store::{BackupReader, NewNode, RestoreError, StoreOptions, contains_node, restore};
 
 use crate::{
@@ -60,12 +60,12 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
     let (name, mut reader) = open(file)?;
     let header = reader.header().clone();
     if !as_json {
-        eprintln!(
+        print_stderr(&format!(
             "restoring {name}, written {} ({} ago): jobs completed since then will run again, and jobs added since \
-             then are missing",
+             then are missing\n",
             utc::format_time(header.written_at_ms),
             utc::format_age(header.written_at_ms)
-        );
+        ));
     }
     let mut progress = Progress::new(as_json);
     let on_progress = |reader: &BackupReader<_>| progress.update_backup("restoring", reader);
@@ -152,9 +152,9 @@ fn skip_reason(settings: &Settings, if_empty: bool) -> Result<Option<String>, Fa
             let reason = format!("some initial members do not respond ({unreachable})");
             return Err(Failure::new(Exit::Temporary, reason));
         }
-        eprintln!(
-            "waiting for all initial members to respond, in case their cluster is still running ({unreachable})"
-        );
+        print_stderr(&format!(
+            "waiting for all initial members to respond, in case their cluster is still running ({unreachable})\n"
+        ));
         thread::sleep(POLL_INTERVAL);
     }
 }

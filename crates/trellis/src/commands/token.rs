@@ -10,7 +10,10 @@ use std::{
 
 use serde_json::json;
 use trellis_api::tokens::{NewToken, TokenKind};
-use trellis_cli::{output::print, tokens};
+use trellis_cli::{
+    output::{check_secret_printed, print, print_stderr},
+    tokens,
+};
 use trellis_service::{AccessFile, GeneratedToken};
 
 use crate::{
@@ -37,9 +40,10 @@ pub(crate) fn run(command: TokenCommand) -> Result<(), Failure> {
                 kind,
             };
             match file {
-                Some(file) => create(&token, &file, common.json),
-                None => tokens::create(token, &common),
+                Some(file) => create(&token, &file, common.json)?,
+                None => tokens::create(token, &common)?,
             }
+            check_secret_printed()
         }
         TokenCommand::List { file, common } => tokens::list(file.as_deref(), &common),
         TokenCommand::Revoke {
@@ -61,8 +65,8 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
     )
     .map_err(|reason| Failure::new(Exit::Usage, reason))?;
     if token.access_key_id.is_some() {
-        eprintln!(
-            "all nodes must run a release with SQS support: earlier ones refuse an access file that has an access key"
+        print_stderr(
+            "all nodes must run a release with SQS support: earlier ones refuse an access file that has an access key\n",
         );
     }
     let text = tokens::credentials_text(token.access_key_id.as_deref(), &token.secret);
@@ -86,10 +90,10 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
         false => text,
     });
     // The note goes to standard error, so that `TOKEN=$(trellis token create …)` captures only the token.
-    eprintln!(
-        "added the token to {}; nodes that read this file accept it within seconds",
+    print_stderr(&format!(
+        "added the token to {}; nodes that read this file accept it within seconds\n",
         file.display()
-    );
+    ));
     Ok(())
 }
 

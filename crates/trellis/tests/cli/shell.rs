@@ -1,14 +1,15 @@
 //! Runs `trellis queues` and `trellis tubes` as a shell script would, against a single node.
 
 use std::{
-    io::{Read as _, Write as _},
+    fs::{self, File},
+    io::{self, Read as _, Write as _},
     net::TcpStream,
     path::Path,
     process::{Command, Stdio},
 };
 
 use serde_json::Value;
-use trellis_testkit::process::{Cluster, free_base_port};
+use trellis_testkit::process::{Cluster, free_base_port, temporary_dir};
 
 use crate::process::TRELLIS;
 
@@ -16,7 +17,9 @@ struct Shell(Cluster);
 
 impl Shell {
     fn start() -> Self {
-        Self(Cluster::start(Path::new(TRELLIS), 1).expect("a node"))
+        let cluster = Cluster::builder().binary(Path::new(TRELLIS)).nodes(1);
+        let cluster = cluster.settings(&[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")]);
+        Self(cluster.start().expect("a node"))
     }
 
     /// Runs `trellis` with the space-separated arguments in `line`, and `input` as its standard input. Returns the exit
@@ -43,6 +46,24 @@ impl Shell {
             text(output.stdout),
             text(output.stderr),
         )
+    }
+
+    /// Runs `trellis` with the given output streams, and returns its exit code.
+    fn run_into(
+        &self,
+        line: &str,
+        stdout: impl Into<Stdio>,
+        stderr: impl Into<Stdio>,
+    ) -> Option<i32> {
+        let status = Command::new(TRELLIS)
+            .args(line.split(' '))
+            .env("TRELLIS_API", self.0.api_address(0).to_string())
+            .env("TRELLIS_ADDR", self.0.admin_address(0).to_string())
+            .stdin(Stdio::null())
+            .stdout(stdout)
+            .stderr(stderr)
+            .status();
+        status.expect("the binary runs").code()
     }
 
     /// Asserts that the command succeeds, and returns its standard output.
@@ -257,4 +278,82 @@ fn a_wrong_api_address_is_explained() {
     let unused_port = free_base_port().expect("a port");
     let (code, _, message) = shell.run(&format!("queues list --api 127.0.0.1:{unused_port}"), "");
     assert!(code == 69 && message.contains("--api"), "{code} {message}");
+}
+
+fn full_disk() -> File {
+    File::create("/dev/full").expect("the device")
+}
+
+fn closed_pipe() -> io::PipeWriter {
+    io::pipe().expect("a pipe").1
+}
+
+#[test]
+fn lost_output_is_a_failure_unless_the_reader_closed_the_pipe() {
+    let shell = Shell::start();
+    for line in [
+        "--help",
+        "--version",
+        "completions bash",
+        "config check --name a",
+        "config show --name a",
+        "status",
+        "queues set mail",
+        "queues dead-letters mail --json",
+    ] {
+        assert_eq!(
+            shell.run_into(line, full_disk(), full_disk()),
+            Some(74),
+            "{line}"
+        );
+        assert_eq!(
+            shell.run_into(line, closed_pipe(), full_disk()),
+            Some(0),
+            "{line}"
+        );
+    }
+    let read_only = File::open("/dev/null").expect("the device");
+    assert_eq!(shell.run_into("status", read_only, full_disk()), Some(74));
+    assert_eq!(
+        shell.run_into("local --ephemeral", full_disk(), full_disk()),
+        Some(74)
+    );
+    assert_eq!(
+        shell.run_into("backup save -", Stdio::null(), full_disk()),
+        Some(0)
+    );
+}
+
+#[test]
+fn a_lost_secret_is_a_failure_even_if_the_reader_closed_the_pipe() {
+    let shell = Shell::start();
+    let directory = temporary_dir().expect("a directory");
+    let url = format!("http://{}/unused", shell.0.api_address(0));
+    let apply = |names: [&str; 2], flags: &str| {
+        let file = directory.path().join(format!("{}.toml", names[0]));
+        let entry = |name| format!("[[queues.consumers]]\nqueue = '{name}'\nurl = '{url}'\n");
+        fs::write(&file, names.map(entry).concat()).expect("a file");
+        format!("apply --file {}{flags}", file.display())
+    };
+    shell.succeeds("queues create hook");
+    for line in [
+        "token create ann --rights read",
+        "token create ann --rights read --file - --json",
+        &format!("webhooks set hook --url {url}"),
+        "webhooks rotate-secret hook",
+        &format!("schedules create once --at 2999-01-01T00:00:00Z --url {url}"),
+        &apply(["a", "b"], ""),
+        &apply(["c", "d"], " --json"),
+    ] {
+        assert_eq!(
+            shell.run_into(line, closed_pipe(), Stdio::inherit()),
+            Some(74),
+            "{line}"
+        );
+    }
+    let webhooks = shell.json("webhooks list").to_string();
+    assert!(
+        webhooks.contains(r#""a""#) && !webhooks.contains(r#""b""#),
+        "{webhooks}"
+    );
 }

@@ -7,9 +7,9 @@
 //! [`Machine::check`]: trellis_queue::Machine::check
 
 use proptest::{collection::vec, option, prelude::*};
-use trellis_queue::{FEATURE_LEVEL, 
-    EntryContent, LeaderCommand, Machine, NumberedCommand, Protocol, ResumeCommand, Row,
-    WorkerInfo,
+use trellis_queue::{
+    EntryContent, FEATURE_LEVEL, LeaderCommand, Machine, NumberedCommand, Protocol, ResumeCommand,
+    Row, WorkerInfo,
     managed::{
         DeadLetterReason, Dedup, DedupMode, DocumentKind, ExhaustedAction, IdempotencyKey,
         ImportedDeadLetter, ImportedState, PerKeyPolicy, Purge, Rate, ReplaceDocument,
