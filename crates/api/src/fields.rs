@@ -197,19 +197,11 @@ pub(crate) fn integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
 pub(crate) fn optional_integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<N>, D::Error> {
-    nullable_integer(value).map(Option::flatten)
-}
-
-/// Like [`integer`], but `null` yields `Some(None)`, which removes a limit.
-pub(crate) fn nullable_integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
-    value: D,
-) -> Result<Option<Option<N>>, D::Error> {
-    let number = Option::<Integer<N>>::deserialize(value)?;
-    Ok(Some(number.map(|Integer(number)| number)))
+    Ok(Option::deserialize(value)?.map(|Integer(number)| number))
 }
 
 /// An unsigned integer that may be written as a float without a fraction.
-struct Integer<N>(N);
+pub(crate) struct Integer<N>(pub(crate) N);
 
 impl<'de, N: TryFrom<u64>> Deserialize<'de> for Integer<N> {
     fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {

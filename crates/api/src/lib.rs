@@ -18,6 +18,7 @@ mod lenient;
 pub mod messages;
 mod openapi;
 mod operation;
+mod patch;
 pub mod queues;
 mod raw;
 pub mod routes;

@@ -9,6 +9,8 @@ use crate::{
     error::ProblemBody,
     messages::{DeathReason, MessageState},
     operation::Route,
+    patch::Setting as _,
+    settings::ChangedSettings,
 };
 
 #[derive(IntoParams)]
@@ -206,6 +208,7 @@ fn add_constraints(schemas: &mut Value) {
         json!({"type": "string", "pattern": "^[!#$%&'*+.^_`|~0-9A-Za-z-]+$"});
     headers["additionalProperties"] = json!({"type": "string", "pattern": "^[ -~]*$"});
 
+    ChangedSettings::describe(schemas);
     // `ChangedSettings` is also used as an optional body, so `complete_document` has removed its `type`.
     schemas["ProposedChange"]["properties"]["settings"]["type"] = json!("object");
 }

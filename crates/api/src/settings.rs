@@ -1,6 +1,6 @@
 //! Queue settings. CONTRIBUTING.md explains how to add one.
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use trellis_queue::managed::{self, Policy};
 use trellis_types::Seconds;
@@ -8,21 +8,21 @@ use utoipa::ToSchema;
 
 use crate::{
     error::Problem,
-    fields::{check_range, integer, nullable_integer, parse_queue, present},
+    fields::parse_queue,
+    patch::{Range, Setting, describe_range, given, patch},
     sqs::SqsSettings,
 };
 
 /// The longest retry delay or processing timeout: 12 hours.
-const DURATION_SECONDS_MAX: u32 = 43_200;
+const DURATION_SECONDS_MAX: u64 = 43_200;
 /// The longest retention of messages or history: ten years.
-const RETENTION_SECONDS_MAX: u32 = 315_360_000;
+const RETENTION_SECONDS_MAX: u64 = 315_360_000;
 /// The largest integer that all JSON parsers represent exactly.
 const JSON_INTEGER_MAX: u64 = (1 << 53) - 1;
-/// The minimum of the setting `history_bytes`.
-const HISTORY_BYTES_MIN: u64 = 65_536;
-
-/// The maximum of the settings `rate.starts` and `rate.burst`.
-const RATE_DELIVERIES_MAX: u32 = 1_000_000;
+/// The range of the settings `rate.starts` and `rate.burst`.
+const RATE_DELIVERIES: Range = 1..=1_000_000;
+/// The range of the setting `rate.per_s`: up to a day.
+const RATE_SECONDS: Range = 1..=86_400;
 
 /// All settings of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -81,21 +81,19 @@ pub enum Exhausted {
 #[serde(deny_unknown_fields, expecting = "an object with starts and per_s")]
 pub struct Rate {
     /// Deliveries per interval.
-    #[serde(deserialize_with = "required_integer")]
-    #[schema(minimum = 1, maximum = 1_000_000)]
+    #[serde(deserialize_with = "Setting::parse")]
     pub starts: u32,
     /// The interval in seconds. Default: 1.
-    #[serde(default = "one", deserialize_with = "required_integer")]
-    #[schema(minimum = 1, maximum = 86_400)]
+    #[serde(default = "one", deserialize_with = "Setting::parse")]
     pub per_s: u32,
     /// Deliveries that may start at once after an idle period. Default: the allowance of 200 ms. A smaller burst may not
     /// reach the rate.
     #[serde(
         default,
-        deserialize_with = "integer",
+        deserialize_with = "given",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schema(value_type = u32, required = false, minimum = 1, maximum = 1_000_000)]
+    #[schema(value_type = u32, required = false)]
     pub burst: Option<u32>,
 }
 
@@ -110,185 +108,65 @@ pub struct PerKey {
     pub fair: bool,
 }
 
-/// Settings to change. Omitted settings keep their value, or get their default in a new queue. `PUT` resets most of
-/// them.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ChangedSettings {
-    /// Maximum number of retries; null means unlimited. Default: 3.
-    #[serde(
-        default,
-        deserialize_with = "nullable_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<u32>, required = false, maximum = 1_000)]
-    pub max_retries: Option<Option<u32>>,
-    /// The delay after the first failure, in seconds. It doubles with each further failure. Default: 5.
-    #[serde(
-        default,
-        deserialize_with = "integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = u32, required = false, maximum = 43_200)]
-    pub retry_delay_s: Option<u32>,
-    /// The maximum backoff in seconds, before a jitter of ±20%. Default: 43200.
-    #[serde(
-        default,
-        deserialize_with = "integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = u32, required = false, maximum = 43_200)]
-    pub retry_delay_max_s: Option<u32>,
-    /// The queue that receives messages that exhaust their retries. It must exist.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<String>, required = false, min_length = 1, max_length = 200,
-        pattern = "^[A-Za-z0-9+/;.$_()][A-Za-z0-9+/;.$_()-]*$")]
-    pub dead_letter_queue: Option<Option<String>>,
-    /// What happens to messages that exhaust their retries if there is no dead-letter queue. Default: `drop`, or `bury`
-    /// for a tube that already had jobs.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Exhausted, required = false)]
-    pub exhausted: Option<Exhausted>,
-    /// The visibility timeout in seconds, unless the worker requests another. Default: 30.
-    #[serde(
-        default,
-        deserialize_with = "integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = u32, required = false, minimum = 1, maximum = 43_200)]
-    pub processing_timeout_s: Option<u32>,
-    /// Seconds after which a waiting message is discarded.
-    #[serde(
-        default,
-        deserialize_with = "nullable_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<u32>, required = false, minimum = 1, maximum = 315_360_000)]
-    pub retention_s: Option<Option<u32>>,
-    /// Maximum number of messages.
-    #[serde(
-        default,
-        deserialize_with = "nullable_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<u64>, required = false, minimum = 1, maximum = 9_007_199_254_740_991_i64)]
-    pub max_messages: Option<Option<u64>>,
-    /// Maximum total size of the bodies.
-    #[serde(
-        default,
-        deserialize_with = "nullable_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<u64>, required = false, minimum = 1, maximum = 9_007_199_254_740_991_i64)]
-    pub max_bytes: Option<Option<u64>>,
-    /// Maximum operations per day, after which sends are refused.
-    #[serde(
-        default,
-        deserialize_with = "nullable_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<u64>, required = false, minimum = 1, maximum = 9_007_199_254_740_991_i64)]
-    pub ops_per_day: Option<Option<u64>>,
-    /// Maximum number of messages in flight.
-    #[serde(
-        default,
-        deserialize_with = "nullable_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<u64>, required = false, minimum = 1, maximum = 4_294_967_295_i64)]
-    pub concurrency: Option<Option<u32>>,
-    /// The delivery rate limit.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<Rate>, required = false)]
-    pub rate: Option<Option<Rate>>,
-    /// Settings for each message key.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = ChangedPerKey, required = false)]
-    pub per_key: Option<ChangedPerKey>,
-    /// Whether the queue refuses new messages.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = bool, required = false)]
-    pub closed: Option<bool>,
-    /// Seconds for which finished messages and attempts are kept; null deletes the history. Requires feature level 3.
-    #[serde(
-        default,
-        deserialize_with = "nullable_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<u32>, required = false, minimum = 1, maximum = 315_360_000)]
-    pub history_s: Option<Option<u32>>,
-    /// Maximum size of the message history; the oldest part is deleted first. Default: 1 GiB.
-    #[serde(
-        default,
-        deserialize_with = "nullable_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<u64>, required = false, minimum = 65_536, maximum = 9_007_199_254_740_991_i64)]
-    pub history_bytes: Option<Option<u64>>,
-    /// Makes it a queue for SQS clients, even if the object is empty. A new queue then gets the defaults of SQS:
-    /// unlimited retries without a delay, a retention of four days, and ordered keys if its name ends with `.fifo`. Any
-    /// other queue that has no `sqs` yet gets these retries and this order, but keeps its `max_retries` if it has a
-    /// dead-letter queue.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = SqsSettings, required = false)]
-    pub sqs: Option<SqsSettings>,
+patch! {
+    /// Settings to change. Omitted settings keep their value, or get their default in a new queue. `PUT` resets most of
+    /// them.
+    pub struct ChangedSettings {
+        /// Maximum number of retries; null means unlimited. Default: 3.
+        max_retries: Option<u32> = 0..=1_000,
+        /// The delay after the first failure, in seconds. It doubles with each further failure. Default: 5.
+        retry_delay_s: u32 = 0..=DURATION_SECONDS_MAX,
+        /// The maximum backoff in seconds, before a jitter of ±20%. Default: 43200.
+        retry_delay_max_s: u32 = 0..=DURATION_SECONDS_MAX,
+        /// The queue that receives messages that exhaust their retries. It must exist.
+        #[schema(min_length = 1, max_length = 200)]
+        #[schema(pattern = "^[A-Za-z0-9+/;.$_()][A-Za-z0-9+/;.$_()-]*$")]
+        dead_letter_queue: Option<String>,
+        /// What happens to messages that exhaust their retries if there is no dead-letter queue. Default: `drop`, or `bury`
+        /// for a tube that already had jobs.
+        exhausted: Exhausted,
+        /// The visibility timeout in seconds, unless the worker requests another. Default: 30.
+        processing_timeout_s: u32 = 1..=DURATION_SECONDS_MAX,
+        /// Seconds after which a waiting message is discarded.
+        retention_s: Option<u32> = 1..=RETENTION_SECONDS_MAX,
+        /// Maximum number of messages.
+        max_messages: Option<u64> = 1..=JSON_INTEGER_MAX,
+        /// Maximum total size of the bodies.
+        max_bytes: Option<u64> = 1..=JSON_INTEGER_MAX,
+        /// Maximum operations per day, after which sends are refused.
+        ops_per_day: Option<u64> = 1..=JSON_INTEGER_MAX,
+        /// Maximum number of messages in flight.
+        concurrency: Option<u32> = 1..=u32::MAX.into(),
+        /// The delivery rate limit.
+        rate: Option<Rate>,
+        /// Settings for each message key.
+        per_key: ChangedPerKey,
+        /// Whether the queue refuses new messages.
+        closed: bool,
+        /// Seconds for which finished messages and attempts are kept; null deletes the history. Requires feature level 3.
+        history_s: Option<u32> = 1..=RETENTION_SECONDS_MAX,
+        /// Maximum size of the message history; the oldest part is deleted first. Default: 1 GiB.
+        history_bytes: Option<u64> = 65_536..=JSON_INTEGER_MAX,
+        /// Makes it a queue for SQS clients, even if the object is empty. A new queue then gets the defaults of SQS:
+        /// unlimited retries without a delay, a retention of four days, and ordered keys if its name ends with `.fifo`. Any
+        /// other queue that has no `sqs` yet gets these retries and this order, but keeps its `max_retries` if it has a
+        /// dead-letter queue.
+        sqs: SqsSettings,
+    }
 }
 
-/// Per-key settings to change. Omitted settings keep their value.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(
-    deny_unknown_fields,
-    expecting = "an object with concurrency, ordered or fair"
-)]
-pub struct ChangedPerKey {
-    /// Maximum number of messages in flight per key.
-    #[serde(
-        default,
-        deserialize_with = "nullable_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = Option<u64>, required = false, minimum = 1, maximum = 4_294_967_295_i64)]
-    pub concurrency: Option<Option<u32>>,
-    /// FIFO order: a message is delivered only after its predecessor is done or dead.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = bool, required = false)]
-    pub ordered: Option<bool>,
-    /// Serve keys in round-robin order, regardless of their backlog.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = bool, required = false)]
-    pub fair: Option<bool>,
+patch! {
+    /// Per-key settings to change. Omitted settings keep their value.
+    #[derive(Copy)]
+    #[serde(expecting = "an object with concurrency, ordered or fair")]
+    pub struct ChangedPerKey {
+        /// Maximum number of messages in flight per key.
+        concurrency: Option<u32> = 1..=u32::MAX.into(),
+        /// FIFO order: a message is delivered only after its predecessor is done or dead.
+        ordered: bool,
+        /// Serve keys in round-robin order, regardless of their backlog.
+        fair: bool,
+    }
 }
 
 /// A policy in the form that the API returns and accepts.
@@ -303,7 +181,7 @@ pub fn settings_json(policy: &Policy) -> Map<String, Value> {
 pub fn setting_names() -> Vec<String> {
     let policy = Policy {
         history: Some(Seconds(1)),
-        history_bytes: Some(HISTORY_BYTES_MIN),
+        history_bytes: Some(1),
         ..Policy::default()
     };
     let mut names: Vec<_> = settings_json(&policy).keys().cloned().collect();
@@ -326,10 +204,6 @@ pub fn validate_settings(settings: &Map<String, Value>) -> Result<(), String> {
     Ok(())
 }
 
-fn required_integer<'de, D: Deserializer<'de>>(value: D) -> Result<u32, D::Error> {
-    Ok(integer(value)?.unwrap_or_default())
-}
-
 fn one() -> u32 {
     1
 }
@@ -337,6 +211,7 @@ fn one() -> u32 {
 impl ChangedSettings {
     /// Validates the changes and applies them to a policy.
     pub fn apply(&self, base: &Policy) -> Result<Policy, Problem> {
+        self.check("", None)?;
         // No `..`: a new setting must not compile until it is handled here.
         let Self {
             max_retries,
@@ -355,113 +230,73 @@ impl ChangedSettings {
             closed,
             history_s,
             history_bytes,
-            sqs,
+            // These are stored in the queue's annotations.
+            sqs: _,
         } = self.clone();
-        // The SQS settings are not part of the policy, so they are only validated here.
-        sqs.unwrap_or_default().check_ranges()?;
-        let mut policy = base.clone();
-        if let Some(max) = max_retries {
-            policy.max_retries = check_optional_range("max_retries", max, 0, 1_000)?;
-        }
-        if let Some(delay) = retry_delay_s {
-            policy.retry_delay = Seconds(check_range(
-                "retry_delay_s",
-                delay,
-                0..=DURATION_SECONDS_MAX,
-            )?);
-        }
-        if let Some(delay) = retry_delay_max_s {
-            policy.retry_delay_max = Seconds(check_range(
-                "retry_delay_max_s",
-                delay,
-                0..=DURATION_SECONDS_MAX,
-            )?);
-        }
-        if let Some(name) = dead_letter_queue {
-            let name = name.as_deref();
-            let parsed = name.map(|name| parse_queue("dead_letter_queue", name));
-            policy.dead_letter_queue = parsed.transpose()?;
-        }
-        if let Some(action) = exhausted {
-            policy.exhausted = Some(match action {
-                Exhausted::Bury => managed::ExhaustedAction::Bury,
-                Exhausted::Drop => managed::ExhaustedAction::Drop,
-            });
-        }
-        if let Some(timeout) = processing_timeout_s {
-            let timeout = check_range("processing_timeout_s", timeout, 1..=DURATION_SECONDS_MAX)?;
-            policy.processing_timeout = Seconds(timeout);
-        }
-        if let Some(age) = retention_s {
-            policy.retention =
-                check_optional_range("retention_s", age, 1, RETENTION_SECONDS_MAX)?.map(Seconds);
-        }
-        if let Some(max) = max_messages {
-            policy.messages_max = check_optional_range("max_messages", max, 1, JSON_INTEGER_MAX)?;
-        }
-        if let Some(max) = max_bytes {
-            policy.bytes_max = check_optional_range("max_bytes", max, 1, JSON_INTEGER_MAX)?;
-        }
-        if let Some(max) = ops_per_day {
-            policy.operations_per_day =
-                check_optional_range("ops_per_day", max, 1, JSON_INTEGER_MAX)?;
-        }
-        if let Some(max) = concurrency {
-            policy.concurrency = check_optional_range("concurrency", max, 1, u32::MAX)?;
-        }
-        if let Some(rate) = rate {
-            policy.rate = rate.map(Rate::into_policy_rate).transpose()?;
-        }
-        if let Some(ChangedPerKey {
-            concurrency,
+        let ChangedPerKey {
+            concurrency: key_concurrency,
             ordered,
             fair,
-        }) = per_key
-        {
-            let per_key = &mut policy.per_key;
-            if let Some(max) = concurrency {
-                per_key.concurrency =
-                    check_optional_range("per_key.concurrency", max, 1, u32::MAX)?;
-            }
-            per_key.ordered = ordered.unwrap_or(per_key.ordered);
-            per_key.fair = fair.unwrap_or(per_key.fair);
-        }
-        if let Some(age) = history_s {
-            policy.history =
-                check_optional_range("history_s", age, 1, RETENTION_SECONDS_MAX)?.map(Seconds);
-        }
-        if let Some(max) = history_bytes {
-            policy.history_bytes =
-                check_optional_range("history_bytes", max, HISTORY_BYTES_MIN, JSON_INTEGER_MAX)?;
-        }
-        policy.closed = closed.unwrap_or(policy.closed);
-        Ok(policy)
+        } = per_key.unwrap_or_default();
+        Ok(Policy {
+            max_retries: max_retries.unwrap_or(base.max_retries),
+            retry_delay: retry_delay_s.map_or(base.retry_delay, Seconds),
+            retry_delay_max: retry_delay_max_s.map_or(base.retry_delay_max, Seconds),
+            dead_letter_queue: match dead_letter_queue {
+                Some(Some(name)) => Some(parse_queue("dead_letter_queue", &name)?),
+                Some(None) => None,
+                None => base.dead_letter_queue.clone(),
+            },
+            exhausted: match exhausted {
+                Some(Exhausted::Bury) => Some(managed::ExhaustedAction::Bury),
+                Some(Exhausted::Drop) => Some(managed::ExhaustedAction::Drop),
+                None => base.exhausted,
+            },
+            processing_timeout: processing_timeout_s.map_or(base.processing_timeout, Seconds),
+            retention: retention_s.map_or(base.retention, |age| age.map(Seconds)),
+            messages_max: max_messages.unwrap_or(base.messages_max),
+            bytes_max: max_bytes.unwrap_or(base.bytes_max),
+            operations_per_day: ops_per_day.unwrap_or(base.operations_per_day),
+            concurrency: concurrency.unwrap_or(base.concurrency),
+            rate: rate.map_or(base.rate, |rate| rate.map(Rate::into_policy_rate)),
+            per_key: managed::PerKeyPolicy {
+                concurrency: key_concurrency.unwrap_or(base.per_key.concurrency),
+                ordered: ordered.unwrap_or(base.per_key.ordered),
+                fair: fair.unwrap_or(base.per_key.fair),
+            },
+            closed: closed.unwrap_or(base.closed),
+            history: history_s.map_or(base.history, |age| age.map(Seconds)),
+            history_bytes: history_bytes.unwrap_or(base.history_bytes),
+        })
     }
 }
 
-fn check_optional_range<N: PartialOrd + std::fmt::Display>(
-    field: &str,
-    value: Option<N>,
-    min: N,
-    max: N,
-) -> Result<Option<N>, Problem> {
-    value
-        .map(|value| check_range(field, value, min..=max))
-        .transpose()
+impl Setting for Exhausted {}
+
+impl Setting for Rate {
+    fn check(&self, _: &str, _: Option<Range>) -> Result<(), Problem> {
+        self.starts.check("rate.starts", Some(RATE_DELIVERIES))?;
+        self.per_s.check("rate.per_s", Some(RATE_SECONDS))?;
+        self.burst.check("rate.burst", Some(RATE_DELIVERIES))
+    }
+
+    fn describe(schemas: &mut Value) {
+        let fields = &mut schemas["Rate"]["properties"];
+        describe_range(&mut fields["starts"], RATE_DELIVERIES);
+        describe_range(&mut fields["per_s"], RATE_SECONDS);
+        describe_range(&mut fields["burst"], RATE_DELIVERIES);
+    }
 }
 
 impl Rate {
-    fn into_policy_rate(self) -> Result<managed::Rate, Problem> {
-        let deliveries = check_range("rate.starts", self.starts, 1..=RATE_DELIVERIES_MAX)?;
-        let per = check_range("rate.per_s", self.per_s, 1..=86_400)?;
+    fn into_policy_rate(self) -> managed::Rate {
         // The default burst is the allowance of 200 ms. An empty token bucket is refilled only after at least 100 ms,
         // and tokens beyond the burst are lost, so a much smaller burst would not reach the rate.
-        let burst = self.burst.unwrap_or(deliveries.div_ceil(per * 5));
-        Ok(managed::Rate {
-            deliveries,
-            per: Seconds(per),
-            burst: check_range("rate.burst", burst, 1..=RATE_DELIVERIES_MAX)?,
-        })
+        managed::Rate {
+            deliveries: self.starts,
+            per: Seconds(self.per_s),
+            burst: self.burst.unwrap_or(self.starts.div_ceil(self.per_s * 5)),
+        }
     }
 }
 
@@ -556,7 +391,7 @@ mod tests {
                 per_s,
                 burst,
             };
-            rate.into_policy_rate().expect("a valid rate").burst
+            rate.into_policy_rate().burst
         });
         assert_eq!(bursts, [1, 2, 3, 6, 4, 1_000]);
     }

@@ -1,14 +1,9 @@
 //! The settings that make a queue behave as SQS clients expect, whichever interface creates it.
 
-use serde::{Deserialize, Serialize};
 use trellis_queue::managed::{ExhaustedAction, PerKeyPolicy, Policy};
 use trellis_types::{Seconds, TubeName};
-use utoipa::ToSchema;
 
-use crate::{
-    error::Problem,
-    fields::{check_range, integer, present},
-};
+use crate::{error::Problem, patch::patch};
 
 /// The end of the name of a FIFO queue.
 pub const FIFO_SUFFIX: &str = ".fifo";
@@ -20,84 +15,25 @@ pub const DELAY_SECONDS_MAX: u32 = 900;
 pub const WAIT_SECONDS_MAX: u32 = 20;
 const RETENTION_DEFAULT: Seconds = Seconds(4 * 86_400);
 
-/// The settings that apply only to SQS requests. In a change, omitted ones keep their value.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, expecting = "an object with SQS settings")]
-pub struct SqsSettings {
-    /// `DelaySeconds`. Default: 0.
-    #[serde(
-        default,
-        deserialize_with = "integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = u32, required = false, maximum = 900)]
-    pub delay_s: Option<u32>,
-    /// `ReceiveMessageWaitTimeSeconds`. Default: 0.
-    #[serde(
-        default,
-        deserialize_with = "integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = u32, required = false, maximum = 20)]
-    pub wait_s: Option<u32>,
-    /// `MaximumMessageSize`. Default: 1048576.
-    #[serde(
-        default,
-        deserialize_with = "integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = u32, required = false, minimum = 1_024, maximum = 1_048_576)]
-    pub max_message_bytes: Option<u32>,
-    /// Whether a `processing_timeout_s` of 1 stands for a `VisibilityTimeout` of 0.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = bool, required = false)]
-    pub zero_visibility: Option<bool>,
-    /// `ContentBasedDeduplication`, in a FIFO queue.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = bool, required = false)]
-    pub content_dedup: Option<bool>,
-    /// Whether `DeduplicationScope` is `messageGroup`, in a FIFO queue.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = bool, required = false)]
-    pub dedup_per_group: Option<bool>,
-    /// Whether `FifoThroughputLimit` is `perMessageGroupId`, in a FIFO queue. It requires `dedup_per_group`.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schema(value_type = bool, required = false)]
-    pub throughput_per_group: Option<bool>,
-}
-
-impl SqsSettings {
-    pub(crate) fn check_ranges(&self) -> Result<(), Problem> {
-        for (field, value, allowed) in [
-            ("sqs.delay_s", self.delay_s, 0..=DELAY_SECONDS_MAX),
-            ("sqs.wait_s", self.wait_s, 0..=WAIT_SECONDS_MAX),
-            (
-                "sqs.max_message_bytes",
-                self.max_message_bytes,
-                1_024..=MESSAGE_BYTES_MAX,
-            ),
-        ] {
-            value
-                .map(|value| check_range(field, value, allowed))
-                .transpose()?;
-        }
-        Ok(())
+patch! {
+    /// The settings that apply only to SQS requests. In a change, omitted ones keep their value.
+    #[derive(Copy)]
+    #[serde(expecting = "an object with SQS settings")]
+    pub struct SqsSettings {
+        /// `DelaySeconds`. Default: 0.
+        delay_s: u32 = 0..=DELAY_SECONDS_MAX.into(),
+        /// `ReceiveMessageWaitTimeSeconds`. Default: 0.
+        wait_s: u32 = 0..=WAIT_SECONDS_MAX.into(),
+        /// `MaximumMessageSize`. Default: 1048576.
+        max_message_bytes: u32 = 1_024..=MESSAGE_BYTES_MAX.into(),
+        /// Whether a `processing_timeout_s` of 1 stands for a `VisibilityTimeout` of 0.
+        zero_visibility: bool,
+        /// `ContentBasedDeduplication`, in a FIFO queue.
+        content_dedup: bool,
+        /// Whether `DeduplicationScope` is `messageGroup`, in a FIFO queue.
+        dedup_per_group: bool,
+        /// Whether `FifoThroughputLimit` is `perMessageGroupId`, in a FIFO queue. It requires `dedup_per_group`.
+        throughput_per_group: bool,
     }
 }
 

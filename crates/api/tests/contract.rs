@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 use trellis_api::{
     Operation, Precondition, Request,
+    fields::parse_json,
     routes::{self, OperationId, PatchQueue, ROUTES, openapi},
     settings::{ChangedSettings, setting_names, settings_json, validate_settings},
 };
@@ -79,6 +80,45 @@ fn every_setting_can_be_changed() {
         Ok(()),
         "add it to ChangedSettings"
     );
+}
+
+#[test]
+fn every_integer_setting_has_the_documented_range_and_is_named_in_errors() {
+    let document = openapi();
+    let mut checked = 0;
+    for (schema, parent) in [
+        ("ChangedSettings", ""),
+        ("ChangedPerKey", "per_key"),
+        ("Rate", "rate"),
+        ("SqsSettings", "sqs"),
+    ] {
+        let fields = document["components"]["schemas"][schema]["properties"].as_object();
+        for (name, field) in fields.expect(schema) {
+            if !field["type"].to_string().contains("integer") {
+                continue;
+            }
+            let apply = |value: i64| {
+                let mut body = json!({ name: value });
+                if parent == "rate" && name != "starts" {
+                    body["starts"] = 1.into();
+                }
+                if !parent.is_empty() {
+                    body = json!({ parent: body });
+                }
+                parse_json::<ChangedSettings>(body.to_string().as_bytes())
+                    .and_then(|changes| changes.apply(&Policy::default()))
+            };
+            let path = format!("{parent}.{name}");
+            let [min, max] = ["minimum", "maximum"].map(|end| field[end].as_i64().expect(&path));
+            assert!(apply(min).is_ok() && apply(max).is_ok(), "{path}");
+            for value in [min - 1, max + 1] {
+                let problem = json!(apply(value).expect_err(&path));
+                assert_eq!(problem["field"], path.trim_start_matches('.'), "{problem}");
+            }
+            checked += 1;
+        }
+    }
+    assert!(checked >= 18, "{checked}");
 }
 
 #[test]
