@@ -40,7 +40,7 @@ Develop
   quick            Check formatting and conventions, and run the in-process tests of some crates (CRATES="$(CRATES)")
   test             Run the tests that need no root, Git history or other languages (TIERS="main compat" runs several tiers)
   test-compat      Test with client libraries, SQS SDKs, a browser, nginx and the examples of the manual
-  test-upgrade     Test beside earlier releases, which it builds from the Git history
+  test-upgrade     Test beside the previous release, which it builds from the Git history
   test-faults      Run short network, disk and memory faults and more simulation seeds; needs root
   check            Check formatting, conventions, clippy and doctests, and run the next four targets
   check-image      Compile the server from only the files that the Docker context admits
@@ -164,7 +164,7 @@ check-scripts:
 	@$(INSTALL) scripts python
 	@. tests/scripts/cache.sh; actionlint
 	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
-		tests/scripts/packages.sh tests/scripts/server.sh tests/folders/level-3.sh
+		tests/scripts/packages.sh tests/scripts/server.sh tests/folders/level-*.sh
 	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/memory tests/openapi tests/sqs; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done

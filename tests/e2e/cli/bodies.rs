@@ -137,8 +137,17 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
 }
 
 #[test]
+fn release_fdfd316_serves_send_and_worker() {
+    check_send_and_worker(Release::V0_3);
+}
+
+#[test]
 fn release_1a58b01_serves_send_and_worker() {
-    let shell = Shell::with_server(&Release::V0_2.binary(), 1);
+    check_send_and_worker(Release::V0_2);
+}
+
+fn check_send_and_worker(release: Release) {
+    let shell = Shell::with_server(&release.binary(), 1);
     shell.ok("queues create q");
     shell.run("queues send q", "1\n").expect_exit(0, "msg_1");
     assert_eq!(run_worker(&shell, 1), b"1\n|");

@@ -1,10 +1,10 @@
 //! Nodes that are killed, frozen or drained under the proxy's clients.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use rustix::process::Signal;
 use trellis_testkit::{
-    Roles,
+    Release, Roles,
     admin::http_request,
     process::{Cluster, Nodes},
     stats, wait_until,
@@ -23,7 +23,12 @@ struct Application {
 
 impl Application {
     fn start(nodes: &Nodes) -> Self {
-        let proxy = start_proxy((0..3).map(|node| nodes.address(node)), &[]);
+        Self::with_proxy(&trellis_binary().expect("a binary"), nodes)
+    }
+
+    fn with_proxy(binary: &Path, nodes: &Nodes) -> Self {
+        let addresses = (0..3).map(|node| nodes.address(node));
+        let proxy = ProxyProcess::start(binary, addresses, &[]).expect("a proxy");
         let three = |tube| [(); 3].map(|()| client(proxy.address, tube));
         let busy = (0..3).map(|_| busy_worker(proxy.address, "long")).collect();
         let (mut waiting, producers) = (Vec::from(three("short")), Vec::from(three("short")));
@@ -124,6 +129,36 @@ fn a_rolling_restart_does_not_wait_for_running_jobs() {
         "{}",
         application.proxy.log()
     );
+}
+
+/// Sessions move from old nodes to old and new ones during the upgrade, and back in the rollback.
+#[test]
+fn release_fdfd316_and_this_one_resume_the_sessions_of_both_proxies() {
+    let (old, new) = (Release::V0_3.binary(), trellis_binary().expect("a binary"));
+    for proxy in [&old, &new] {
+        let mut nodes = Nodes::prepare(3, &old);
+        nodes.start_all();
+        for server in [&new, &old] {
+            let mut application = Application::with_proxy(proxy, &nodes);
+            for node in 0..3 {
+                if node == 1 {
+                    application.send_puts();
+                    nodes.kill(node);
+                } else {
+                    assert!(nodes.stop(node).success(), "{}", nodes.log(node));
+                }
+                nodes.launch(node).binary = server.clone();
+                nodes.start_node(node);
+                nodes.wait_until_ready();
+            }
+            application.finish();
+        }
+        // Each put took effect once, and only the jobs of the busy workers remain.
+        let counts = wait_until("statistics", || stats(nodes.address(0)));
+        let states = ["ready", "reserved", "buried"];
+        let counts = states.map(|state| &counts[&format!("current-jobs-{state}")]);
+        assert_eq!(counts, ["0", "0", "6"]);
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Earlier releases: rolling upgrades, mixed clusters, and their data directories and backups.
 
 mod data_dirs;
+mod fast_election;
 mod mixed_groups;
 mod mixed_versions;
 mod rolling;

@@ -100,6 +100,11 @@ fn assert_queues_unavailable(api: SocketAddr) {
 }
 
 #[test]
+fn release_fdfd316_is_upgraded_rolled_back_and_upgraded_again_under_load() {
+    check_upgrade_from(Release::V0_3);
+}
+
+#[test]
 fn release_1a58b01_is_upgraded_rolled_back_and_upgraded_again_under_load() {
     check_upgrade_from(Release::V0_2);
 }

@@ -32,6 +32,11 @@ impl Release {
         commit: "1a58b01",
         level: 3,
     };
+    /// Release 0.3.0.
+    pub const V0_3: Self = Self {
+        commit: "fdfd316",
+        level: 4,
+    };
 
     /// Returns the path of the release's binary, and builds it first if it is not cached. Panics if the build fails.
     pub fn binary(self) -> PathBuf {

@@ -1,0 +1,95 @@
+//! Fast election (design 14.2) among nodes of the previous release and of the current build.
+
+use std::path::Path;
+
+use serde_json::json;
+use trellis_testkit::{
+    Release,
+    process::{Nodes, trellis_binary},
+    user::user_at,
+    wait_until,
+};
+
+#[test]
+fn release_fdfd316_as_leader_is_replaced_by_a_fast_election() {
+    let (old, new) = (Release::V0_3.binary(), trellis_binary().expect("a binary"));
+    for (candidate, voter) in [(&new, &new), (&new, &old), (&old, &new)] {
+        check_election(&old, candidate, voter);
+    }
+}
+
+#[test]
+fn release_fdfd316_as_follower_replaces_a_new_leader_by_a_fast_election() {
+    let (old, new) = (Release::V0_3.binary(), trellis_binary().expect("a binary"));
+    for (candidate, voter) in [(&old, &old), (&new, &old), (&old, &new)] {
+        check_election(&new, candidate, voter);
+    }
+}
+
+fn check_election(leader: &Path, candidate: &Path, voter: &Path) {
+    println!("leader {leader:?}, candidate {candidate:?}, voter {voter:?}");
+    // The voter campaigns instead if it alone has received the leader's last entry.
+    assert!((0..3).any(|_| elects_candidate(leader, candidate, voter)));
+}
+
+/// Kills the leader, and asserts that a fast election replaces it in the next term. Returns whether
+/// the winner is the follower that runs `candidate`.
+fn elects_candidate(leader: &Path, candidate: &Path, voter: &Path) -> bool {
+    let mut nodes = Nodes::prepare(3, &Release::V0_3.binary());
+    nodes.start_all();
+    // Among equal logs, the highest ID campaigns.
+    let mut followers = [1, 2];
+    followers.sort_by_key(|node| {
+        nodes.status(*node)["node"]
+            .as_str()
+            .expect("an ID")
+            .to_owned()
+    });
+    for (node, binary) in [
+        (0, leader),
+        (followers[0], voter),
+        (followers[1], candidate),
+    ] {
+        nodes.kill(node);
+        let launch = nodes.launch(node);
+        launch.binary = binary.to_owned();
+        // The timeout outlasts this test's waits, so no ordinary election can make it pass.
+        let variables = [
+            ("TRELLIS_ELECTION_MIN_MS", "60000"),
+            ("TRELLIS_ELECTION_MAX_MS", "61000"),
+            ("TRELLIS_NODE_LEASE_MS", "160000"),
+        ];
+        launch.variables = variables
+            .map(|(name, value)| (name.into(), value.into()))
+            .into();
+        nodes.start_node(node);
+        nodes.wait_until_ready();
+        // The remaining restarts then need no election.
+        if nodes.leader() != 0 {
+            let admin = user_at(nodes.admin_address(nodes.leader()));
+            admin.expect_ok("POST", "/transfer-leader", json!({"to": "trellis-0"}));
+        }
+    }
+    let term = wait_until("node 0 to lead followers with equal logs", || {
+        let statuses = [0, 1, 2].map(|node| nodes.status(node));
+        let is_equal = |key: &str| {
+            statuses
+                .iter()
+                .all(|status| status[key] == statuses[0][key])
+        };
+        let is_settled = statuses[0]["leads"] == true && is_equal("term") && is_equal("applied");
+        statuses[0]["term"]
+            .as_u64()
+            .filter(|_| is_settled)
+            .ok_or(statuses)
+    });
+
+    nodes.kill(0);
+    let winner = nodes.leader();
+    let log = nodes.log(winner);
+    let campaign = format!("starting an election to replace the leader term={term}\n");
+    assert!(log.contains(&campaign), "{log}");
+    assert_eq!(nodes.status(winner)["term"], term + 1, "{log}");
+    nodes.put_and_reserve(1, 2, "after the election");
+    winner == followers[1]
+}
