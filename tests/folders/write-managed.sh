@@ -1,11 +1,11 @@
 #!/bin/sh
 # Writes the archive that tests/e2e/upgrade/data_dirs opens, with the binary of a release that has managed queues. Needs curl, jq and nc.
 #
-#   sh tests/folders/write-managed.sh 1a58b01
+#   sh tests/folders/write-managed.sh fdfd316
 #
 # The archive has a data directory as kill -9 left it (node-0), a backup (backup.trellis), the release's own API
 # responses (expected.json), and a token and a webhook secret that are valid only for this data. Write it once per release.
-# level-3.sh adds to it.
+# level-3.sh and level-4.sh add to it.
 set -eu
 
 cd "$(dirname "$0")"
@@ -18,7 +18,7 @@ trap 'kill -9 $children 2>/dev/null || true; rm -rf "$work"' EXIT
 
 "$program" serve --name trellis-0 --data-dir "$work/node-0" --listen "127.0.0.1:$port" \
     --peer-listen "127.0.0.1:$((port + 1))" --admin-listen "127.0.0.1:$((port + 2))" \
-    --set "api_listen=127.0.0.1:$((port + 3))" --set push_allow=127.0.0.0/8 2>"$work/log" &
+    --set "api_listen=127.0.0.1:$((port + 3))" --set push_allow=127.0.0.0/8 --set keep_reservations=ttr 2>"$work/log" &
 node=$!
 children=$node
 export TRELLIS_ADDR="127.0.0.1:$((port + 2))" TRELLIS_API="127.0.0.1:$((port + 3))"
@@ -29,6 +29,7 @@ queues() { "$program" queues "$@"; }
 await() { until api "queues/$1" 2>/dev/null | jq -e "$2" | grep -q true; do sleep 0.1; done; }
 await default '.name == "default"'
 . ./level-3.sh
+. ./level-4.sh
 
 # Message 1 is a dead letter, 2 awaits a retry and blocks 3, and 4 has another key.
 queues create ledger --per-key-ordered --per-key-fair --dead-letter-queue failed --create-dead-letter-queue
@@ -55,6 +56,7 @@ queues pause plain
 api tokens -d '{"name": "reader", "rights": ["read:ledger"]}' | jq -j .token >"$work/token"
 "$program" tubes place 'placed.*' --group 0
 write_level_3_state
+write_level_4_state
 "$program" snapshot
 
 # The rest is only in the log. The webhook is paused, so nothing connects to its URL.
@@ -98,5 +100,5 @@ api queues/last | jq -e '.in_flight == 2'
 kill -9 $node
 wait $node || true
 rm -f "$work/node-0/LOCK" "$work/node-0/pid"
-tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret level-3
+tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret level-3 level-4
 ls -l "$commit.tar.gz"

@@ -1,4 +1,4 @@
-//! The archive of release 0.2.0, which also has SQS queues and message history. See `tests/folders/level-3.sh`.
+//! The archives from release 0.2.0 on, which also have SQS queues and message history. See `tests/folders/level-3.sh`.
 
 use std::process::Command;
 
@@ -79,13 +79,26 @@ fn url(queue: &str) -> String {
 
 #[test]
 fn the_data_directory_is_intact_before_and_after_the_upgrade_is_finished() {
-    let mut fixture = ReleaseFixture::unpack(Release::V0_2);
+    check_data_directory(Release::V0_2);
+}
+
+#[test]
+fn the_backup_is_restored_intact() {
+    check_backup(Release::V0_2);
+}
+
+/// Returns the running node, for the checks of later levels.
+pub(super) fn check_data_directory(release: Release) -> ReleaseFixture {
+    let mut fixture = ReleaseFixture::unpack(release);
     fixture.nodes.start_all();
     fixture.assert_intact();
     fixture.assert_sqs_intact();
     fixture.assert_history_intact();
-    assert_eq!(fixture.nodes.status(0)["feature_level"], 3);
-    assert_eq!(fixture.file("node-0/FORMAT"), "trellis 4\n");
+    assert_eq!(fixture.nodes.status(0)["feature_level"], release.level);
+    assert_eq!(
+        fixture.file("node-0/FORMAT"),
+        format!("trellis {}\n", release.level + 1)
+    );
 
     fixture.finish_upgrade();
     fixture.assert_sqs_intact();
@@ -98,13 +111,14 @@ fn the_data_directory_is_intact_before_and_after_the_upgrade_is_finished() {
     assert_eq!(fixture.get("/queues/orders")["in_flight"], 0);
     fixture.assert_sqs_usable();
     fixture.assert_usable();
+    fixture
 }
 
-#[test]
-fn the_backup_is_restored_intact() {
-    let mut fixture = ReleaseFixture::unpack(Release::V0_2);
+pub(super) fn check_backup(release: Release) -> ReleaseFixture {
+    let mut fixture = ReleaseFixture::unpack(release);
     fixture.restore();
     fixture.assert_sqs_intact();
     fixture.assert_sqs_usable();
     fixture.assert_usable();
+    fixture
 }

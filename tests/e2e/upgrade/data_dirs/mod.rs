@@ -2,6 +2,7 @@
 //! `tests/folders/write-managed.sh` describes their contents.
 
 mod level_3;
+mod level_4;
 
 use std::{
     fs,
@@ -21,7 +22,7 @@ use trellis_testkit::{
 };
 
 /// Fields that depend on the time, on connections, or on what the running process has measured.
-const VOLATILE: [&str; 14] = [
+const VOLATILE: [&str; 15] = [
     "started_at",
     "complete_since",
     "summary",
@@ -30,6 +31,7 @@ const VOLATILE: [&str; 14] = [
     "sent_at",
     "at",
     "ready_in_ms",
+    "age_s",
     "oldest_age_s",
     "pause_left_s",
     "per_minute",
