@@ -1,6 +1,10 @@
 //! Terminates the process after a disk failure, or a panic in Raft or `apply` (design 10.7).
 
-use std::{fmt::Display, io, sync::OnceLock};
+use std::{
+    fmt::Display,
+    io::{self, Write},
+    sync::OnceLock,
+};
 
 type FailStopHook = Box<dyn Fn(&str) + Send + Sync>;
 
@@ -26,7 +30,11 @@ pub fn fail_stop(reason: impl Display) {
     match HOOK.get() {
         Some(hook) => hook(&reason),
         None => {
-            eprintln!("trellis: {reason}; the node is stopping because its disk failed");
+            // `eprintln!` would panic before the exit if the failed disk also holds the log file.
+            let _ = writeln!(
+                io::stderr(),
+                "trellis: {reason}; the node is stopping because its disk failed"
+            );
             std::process::exit(FAIL_STOP_EXIT_CODE);
         }
     }
