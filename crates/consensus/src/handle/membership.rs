@@ -100,6 +100,7 @@ impl Consensus {
         >,
     ) -> Result<(), ChangeError> {
         self.check_started().ok_or(ChangeError::Stopped)?;
+        self.wait_for_first_commit().await;
         let changed = timeout(self.0.settings.change_timeout, change).await;
         match changed.map_err(|_| ChangeError::OutcomeUnknown)? {
             Ok(response) => self.wait_for_membership(response.log_id).await,
@@ -114,6 +115,16 @@ impl Consensus {
             Err(RaftError::APIError(error)) => Err(ChangeError::Refused(error.to_string())),
             Err(RaftError::Fatal(_)) => Err(ChangeError::Stopped),
         }
+    }
+
+    /// Gives a new leader time to commit an entry of its own term. Until then, openraft refuses
+    /// membership changes.
+    async fn wait_for_first_commit(&self) {
+        let term = self.0.role.borrow().leader_term();
+        let mut data = self.0.raft.data_metrics();
+        let committed =
+            data.wait_until(|data| data.local_committed.map(|id| id.leader_id.term) >= term);
+        let _ = timeout(self.0.settings.read_timeout, committed).await;
     }
 
     /// Waits until [`Self::membership`] has reached `position`. openraft responds to a change before it publishes the

@@ -137,7 +137,10 @@ async fn the_next_leader_finishes_an_interrupted_replacement() {
     cluster.wait_for_agreement(index).await;
     cluster.stop(old).await;
 
-    cluster.put(1).await;
+    // The change is requested before the next leader has committed anything.
+    for node in cluster.nodes.values() {
+        node.log.delay_reads(std::time::Duration::from_millis(200));
+    }
     let consensus = &cluster.node(cluster.leader().await).consensus;
     let joint = consensus.membership().voters;
     assert_eq!(joint.len(), 2, "{joint:?}");
