@@ -24,7 +24,8 @@ pub struct ConsensusSettings {
     pub snapshot_install_timeout: Duration,
     /// The maximum rate of one snapshot transfer, so that it does not starve other traffic.
     pub snapshot_bytes_per_second: u64,
-    /// The time limit for one round of confirming a read index with a majority.
+    /// The time limit for confirming a read index with a majority. openraft waits for at most
+    /// [`Self::election_max`].
     pub read_timeout: Duration,
     /// The time limit for a membership change, after which its outcome is reported as unknown.
     pub change_timeout: Duration,
@@ -74,8 +75,9 @@ impl ConsensusSettings {
             // A restarted leader must win an election like any other node.
             enable_leader_restore: Some(false),
             // In an asymmetric partition, a leader may be able to send but not to receive. It must pause its
-            // messages, so that the others can elect a new leader.
-            quorum_loss_probe_interval: Some(election_max.saturating_mul(3)),
+            // messages, so that the others can elect a new leader. This is the shortest pause that openraft
+            // allows, because it also delays the recovery from a brief loss of the majority.
+            quorum_loss_probe_interval: Some(election_max.saturating_mul(2)),
             // The backoff is short, so that a follower that becomes reachable again soon receives its entries.
             backoff: Some("50ms 100ms 200ms ...500ms".into()),
             ..Config::default()

@@ -70,6 +70,7 @@ impl Consensus {
             addresses: addresses.clone(),
             state_diverged: state_diverged.clone(),
             needed_commits: applied.needed_commits.clone(),
+            committed_at_start: committed,
         };
         // The replay blocks forever at an entry that raises the feature level beyond this binary's, so wait for that
         // case too.

@@ -65,6 +65,8 @@ pub(crate) struct NetworkFactory {
     /// Set if this node's state has diverged. It must then not send snapshots.
     pub(crate) state_diverged: Arc<AtomicBool>,
     pub(crate) needed_commits: Arc<NeededCommits>,
+    /// The last committed entry according to this node's disk at startup.
+    pub(crate) committed_at_start: Option<LogId>,
 }
 
 impl NetworkFactory {
@@ -86,6 +88,7 @@ impl NetworkFactory {
             acks: self.acks.clone(),
             state_diverged: self.state_diverged.clone(),
             needed_commits: self.needed_commits.clone(),
+            committed_at_start: self.committed_at_start,
         }
     }
 }
@@ -121,6 +124,7 @@ pub(crate) struct PeerConnection {
     acks: Arc<AckTracker>,
     state_diverged: Arc<AtomicBool>,
     needed_commits: Arc<NeededCommits>,
+    committed_at_start: Option<LogId>,
 }
 
 impl PeerConnection {
@@ -256,7 +260,13 @@ impl PeerConnection {
             return Ok(Box::pin(stream::empty()));
         };
         let (input, input_task) = poll_in_task(stream::iter([first]).chain(input));
-        let input = input.map(encode_append_request);
+        // After a restart, openraft sends no commit position until its first commit. A follower
+        // that must catch up for that commit would then load all those entries at once.
+        let committed_at_start = self.committed_at_start;
+        let input = input.map(move |mut request| {
+            request.leader_commit = request.leader_commit.max(committed_at_start);
+            encode_append_request(request)
+        });
         let follower = watch::Sender::new(FollowerHints::default());
         let inflight = Arc::new(Mutex::new(VecDeque::new()));
         let inflight_writer = inflight.clone();

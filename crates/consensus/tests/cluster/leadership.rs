@@ -299,3 +299,22 @@ async fn a_leader_that_can_send_but_not_receive_is_replaced() {
     cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_recovers_from_a_brief_loss_of_its_majority_within_three_seconds() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let leader = cluster.leader().await;
+    let (follower, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.stop(dead).await;
+    // The leader's pause must end by itself, as when the follower has the shorter log.
+    cluster.node(follower).consensus.allow_campaign(false);
+    cluster.put(1).await;
+    let start = tokio::time::Instant::now();
+    cluster.network.isolate(NodeId(follower));
+    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    cluster.network.heal();
+    cluster.put(1).await;
+    assert!(start.elapsed().as_secs() < 3, "{:?}", start.elapsed());
+    cluster.shutdown().await;
+}

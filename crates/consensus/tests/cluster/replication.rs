@@ -285,9 +285,10 @@ async fn apply_waits_until_the_state_store_has_capacity() {
     cluster.shutdown().await;
 }
 
+static MEBIBYTE: [u8; 1 << 20] = [0; 1 << 20];
+
 #[tokio::test(start_paused = true)]
 async fn a_follower_with_a_stalled_apply_takes_a_bounded_amount_of_entries() {
-    static MEBIBYTE: [u8; 1 << 20] = [0; 1 << 20];
     let mut cluster = Cluster::with_nodes(3).await;
     cluster.open_incarnation().await;
     let before = cluster.put(1).await;
@@ -304,6 +305,33 @@ async fn a_follower_with_a_stalled_apply_takes_a_bounded_amount_of_entries() {
     let (_, last) = follower.log.index_range().expect("entries");
     let unapplied = last - follower.applied();
     assert!((1..=17).contains(&unapplied), "{unapplied} MiB");
+    follower.state.hold_windows(false);
+    cluster.wait_for_agreement(index).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backlog_is_also_bounded_before_a_restarted_leaders_first_commit() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let leader = cluster.leader().await;
+    let (lagging, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.network.isolate(NodeId(lagging));
+    let mut index = 0;
+    for seq in 1..=40 {
+        index = cluster.propose(put_batch(seq, 1, &MEBIBYTE)).await;
+    }
+    cluster.crash_all().await;
+    cluster.stop(dead).await;
+    let follower = cluster.node(lagging);
+    follower.state.set_windows_max(1);
+    follower.state.hold_windows(true);
+    cluster.network.heal();
+    tokio::time::sleep(TEST_TIMEOUT).await;
+    let (_, last) = follower.log.index_range().expect("entries");
+    let unapplied = last - follower.applied();
+    // One read of this log has up to 8 MiB.
+    assert!((8..=32).contains(&unapplied), "{unapplied} MiB");
     follower.state.hold_windows(false);
     cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;
