@@ -71,7 +71,7 @@ fn main() -> ExitCode {
             Ok(())
         }
     };
-    match result.and_then(|()| output::check_printed()) {
+    match result.and_then(|()| output::finish_printing()) {
         Ok(()) => Exit::Done.into(),
         Err(failure) => {
             telemetry::print_exit_reason(&failure);

@@ -7,7 +7,8 @@ pub(crate) mod table;
 mod text;
 
 pub use streams::{
-    check_printed, check_secret_printed, notice, print, print_stderr, print_with, write_stdout,
+    check_printed, check_secret_printed, finish_printing, notice, print, print_stderr, print_with,
+    write_stdout,
 };
 pub use table::align_columns;
 pub(crate) use text::{

@@ -7,13 +7,18 @@ use std::{
     fs::File,
     io::{self, ErrorKind, Write as _},
     os::fd::AsFd as _,
-    sync::OnceLock,
+    sync::{LazyLock, OnceLock},
 };
 
 use crate::exit::{Exit, Failure};
 
 /// The first error of [`print_with`].
 static WRITE_ERROR: OnceLock<io::Error> = OnceLock::new();
+
+/// A second descriptor of standard output, because `Stdout` reports success if it is not open for
+/// writing. It is never closed, since NFS would report a failed write only to that `close`.
+static STDOUT: LazyLock<io::Result<File>> =
+    LazyLock::new(|| Ok(io::stdout().as_fd().try_clone_to_owned()?.into()));
 
 /// Writes to standard output. [`check_printed`] reports an error.
 pub fn print(text: &str) {
@@ -32,13 +37,22 @@ pub fn print_with(write: impl FnOnce() -> io::Result<()>) {
 
 /// Writes to standard output without a buffer, and returns every error.
 pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
-    // `Stdout` itself reports success if its descriptor is not open for writing.
-    let out = io::stdout().lock();
-    File::from(out.as_fd().try_clone_to_owned()?).write_all(bytes)
+    let _lock = io::stdout().lock();
+    STDOUT.as_ref().map_err(io::Error::kind)?.write_all(bytes)
 }
 
-/// Fails if output was lost, unless its reader closed the pipe, as `head` does. It is called after
-/// every command. A command that can run indefinitely also calls it in its loop.
+/// Syncs standard output if it is a file, and then calls [`check_printed`]. It is called after every
+/// command, so that a script can delete what it has just saved.
+pub fn finish_printing() -> Result<(), Failure> {
+    print_with(|| match &*STDOUT {
+        Ok(file) if file.metadata()?.is_file() => file.sync_data(),
+        _ => Ok(()),
+    });
+    check_printed()
+}
+
+/// Fails if output was lost, unless its reader closed the pipe, as `head` does. A command that can
+/// run indefinitely calls it in its loop.
 pub fn check_printed() -> Result<(), Failure> {
     match WRITE_ERROR.get() {
         Some(error) if error.kind() != ErrorKind::BrokenPipe => Err(write_failure(error)),
