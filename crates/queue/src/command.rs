@@ -9,7 +9,8 @@ use trellis_types::{
 };
 
 use crate::{
-    LEVEL_3, LEVEL_4, ReplacedCluster, RoutingTable, WorkerInfo,
+    Feature, ReplacedCluster, RoutingTable, WorkerInfo,
+    level::managed_level,
     managed::{
         BulkCommand, DocumentKind, DropQueue, Message, PullCommand, ReplaceDocument, SendCommand,
         SetQueue, SettleCommand,
@@ -145,13 +146,27 @@ impl Command {
     /// reached that level.
     pub fn level(&self) -> u32 {
         match self {
-            Self::Send(send) => send.messages.iter().map(Message::level).fold(2, u32::max),
-            Self::DropQueue(drop) if drop.purge.is_some() => LEVEL_3,
-            Self::Pull(pull) if pull.only_message.is_some() || pull.consecutive => LEVEL_3,
-            Self::ReplaceDocument(replace) if replace.kind == DocumentKind::Task => LEVEL_3,
-            Self::SetQueue(set) if set.policy.level() >= LEVEL_3 => LEVEL_3,
-            Self::Identify(_) => LEVEL_3,
-            Self::Claim(_) | Self::KeepPause(_) | Self::Numbered(_) | Self::Resume(_) => LEVEL_4,
+            Self::Send(send) => {
+                let levels = send.messages.iter().map(Message::level);
+                levels.fold(Feature::ManagedQueues.level(), u32::max)
+            }
+            Self::SetQueue(set) => set.policy.level(),
+            Self::DropQueue(drop) => {
+                managed_level([(Feature::PurgeOnDelete, drop.purge.is_some())])
+            }
+            Self::Pull(pull) => managed_level([
+                (Feature::PullById, pull.only_message.is_some()),
+                (Feature::ConsecutivePulls, pull.consecutive),
+            ]),
+            Self::ReplaceDocument(replace) => {
+                managed_level([(Feature::Sqs, replace.kind == DocumentKind::Task)])
+            }
+            Self::Settle(_) | Self::Bulk(_) => Feature::ManagedQueues.level(),
+            Self::Identify(_) => Feature::WorkerIdentity.level(),
+            Self::Claim(_) => Feature::OrphanedReservations.level(),
+            Self::KeepPause(_) => Feature::KeptPauses.level(),
+            Self::Numbered(_) | Self::Resume(_) => Feature::ResumableSessions.level(),
+            // An older release ignores the fields of `CloseSession` that it does not know.
             Self::Put { .. }
             | Self::Reserve { .. }
             | Self::ReserveJob { .. }
@@ -164,16 +179,9 @@ impl Command {
             | Self::KickJob { .. }
             | Self::PauseTube { .. }
             | Self::CancelReserve
-            // An older release ignores the fields of `CloseSession` that it does not know.
             | Self::CloseSession { .. }
             | Self::TubeRef { .. }
             | Self::Undecodable => 1,
-            Self::SetQueue(_)
-            | Self::DropQueue(_)
-            | Self::Pull(_)
-            | Self::Settle(_)
-            | Self::Bulk(_)
-            | Self::ReplaceDocument(_) => 2,
         }
     }
 

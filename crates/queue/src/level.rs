@@ -11,15 +11,135 @@
 /// level 1.
 pub const FEATURE_LEVEL: u32 = 5;
 
-/// From this level, managed queues follow ADR 0015 and ADR 0016: a cluster fault costs no attempt, messages with an
-/// ordered key are delivered in arrival order, and the state machine completes the deletion of a queue by itself.
-pub const LEVEL_3: u32 = 3;
+macro_rules! features {
+    ($($(#[$sentence:meta])+ $name:ident = $level:literal,)+) => {
+        /// A behavior that begins at a feature level. Code asks for the feature, never for a level.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[$sentence])+ $name,)+
+        }
 
-/// From this level, retention is exact, faults can be recorded for one queue, a partly refused send preserves the order
-/// of each key's messages, reservations and pauses outlast the sessions that the cluster ends, and a proxy can resume
-/// sessions.
-pub const LEVEL_4: u32 = 4;
+        impl Feature {
+            /// Returns the first level that has this feature.
+            pub const fn level(self) -> u32 {
+                match self {
+                    $(Self::$name => $level,)+
+                }
+            }
+        }
 
-/// From this level, a reservation records its start time, and one that no client received does not count against its
-/// job.
-pub(crate) const UNDELIVERED_MIN_LEVEL: u32 = 2;
+        $(const _: () = assert!($level <= FEATURE_LEVEL);)+
+    };
+}
+
+// The rows of a released level never change, because the logs of every release must replay.
+features! {
+    /// Tubes can become managed queues, and the cluster stores documents.
+    ManagedQueues = 2,
+    /// A cluster can join others as a group, and follows their routing table.
+    Shards = 2,
+    /// A reservation records its start, and does not count if no client received it.
+    UndeliveredReservations = 2,
+    /// A node reports reservations only under a lease, and the leader revokes later ones.
+    DeliveryLeases = 2,
+
+    /// The messages of an ordered key are delivered in order of arrival (ADR 0016).
+    ArrivalOrder = 3,
+    /// In a fair queue, the messages without a key share one turn.
+    SharedTurn = 3,
+    /// A bulk action moves messages in order of arrival, and only if the target has room for all.
+    AtomicBulkActions = 3,
+    /// A delayed message stays delayed when it is moved to another queue.
+    DelayedMoves = 3,
+    /// One command deletes a queue together with its messages.
+    PurgeOnDelete = 3,
+    /// A delivery that a cluster fault interrupts costs no attempt (ADR 0015).
+    ExcusedFaults = 3,
+    /// A timeout or a lost connection is stored as the message's error.
+    AbandonErrors = 3,
+    /// A dead letter keeps its source, which cannot end its deliveries in another queue.
+    DeadLetterOwnership = 3,
+    /// A queue can keep finished messages and attempts.
+    MessageHistory = 3,
+    /// Sessions and pulls record the protocol and address of their worker.
+    WorkerIdentity = 3,
+    /// A pull can name its message.
+    PullById = 3,
+    /// A pull can take several messages of one ordered key.
+    ConsecutivePulls = 3,
+    /// Memory is limited in bytes instead of items, and pulls go on when it is full.
+    MemoryAccounting = 3,
+    /// The idempotency key of a send or pull belongs to its caller.
+    ScopedMessageKeys = 3,
+    /// A message that fails keeps the time of its first delivery.
+    FirstDeliveryTime = 3,
+    /// Retention starts when a message is first due, and not when it is sent.
+    RetentionAfterDelay = 3,
+    /// A send can restore the failures and the state of a message from a backup.
+    ImportedState = 3,
+    /// A message follows the current processing timeout of its queue, and not a copy.
+    CurrentTimeout = 3,
+    /// The SQS protocol: access keys, trailers, move tasks and the rules of FIFO sends.
+    Sqs = 3,
+    /// A webhook can have its own headers and ID prefix.
+    WebhookOptions = 3,
+    /// The API reports a failed run as the last status of a schedule.
+    FailedScheduleStatus = 3,
+
+    /// Reservations outlast a session that the cluster ends, and can be claimed (ADR 0021).
+    OrphanedReservations = 4,
+    /// A tube's pause outlasts the sessions that the cluster ends.
+    KeptPauses = 4,
+    /// A proxy can resume a session on another node (ADR 0022).
+    ResumableSessions = 4,
+    /// Nodes keep idle tube references, and defer closing idle sessions.
+    DeferredCleanup = 4,
+    /// Each message expires when its retention ends, and not at a periodic check.
+    ExactRetention = 4,
+    /// A fault can be recorded for one queue.
+    QueueFaults = 4,
+    /// If a send refuses a message of an ordered key, it refuses the key's later ones.
+    OrderedRefusals = 4,
+    /// A converted job reserves the memory for a failure only when it first fails.
+    LazyConversion = 4,
+    /// A recreated queue is the source of its predecessor's dead letters.
+    RedriveByName = 4,
+    /// A timer removes expired deduplication records.
+    DedupSweep = 4,
+    /// The idempotency key of a pull lasts as long as that of a send.
+    PullKeyWindow = 4,
+    /// The idempotency key of any other request belongs to its caller too.
+    ScopedActionKeys = 4,
+    /// Pulls and settlements over SQS follow its rules for receipt handles.
+    ReceiptHandles = 4,
+    /// A queue stores the encryption attributes of SQS.
+    SqsEncryption = 4,
+    /// A queue records its latest failure.
+    LastFailure = 4,
+    /// A sent message can have its own time to run, which the history keeps.
+    MessageTtr = 4,
+    /// A job records when it became ready.
+    ReadyTime = 4,
+    /// A tube records when its last pause ended.
+    PauseEndTime = 4,
+    /// Deleting a queue ends the pause of its tube.
+    DeletionEndsPause = 4,
+    /// A group records the clusters that it replaces, and skips their IDs.
+    ReplacedClusters = 4,
+    /// The cluster can limit the jobs of each tube that has no limit of its own.
+    DefaultMessagesMax = 4,
+}
+
+/// Returns the level of a command of managed queues, given which newer features it uses.
+pub(crate) fn managed_level<const N: usize>(uses: [(Feature, bool); N]) -> u32 {
+    let used = uses.into_iter().filter(|(_, is_used)| *is_used);
+    used.map(|(feature, _)| feature.level())
+        .fold(Feature::ManagedQueues.level(), u32::max)
+}
+
+impl Feature {
+    /// Returns whether a cluster at `level` has this feature.
+    pub const fn is_enabled_at(self, level: u32) -> bool {
+        level >= self.level()
+    }
+}

@@ -36,7 +36,7 @@ pub use command::{
 };
 pub use entry::{Batch, BatchItem, Entry, EntryContent};
 pub use id::TubeId;
-pub use level::{FEATURE_LEVEL, LEVEL_3, LEVEL_4};
+pub use level::{FEATURE_LEVEL, Feature};
 pub use machine::{LoadError, Machine};
 pub use reply::{
     BatchStatus, CommandReply, CommandStatus, DiscardReason, Event, Outcome, Resumed, Timing,

@@ -8,7 +8,7 @@ use trellis_types::{
 };
 
 use crate::{
-    Key, ReplacedCluster, ResumableRow, RoutingTable, TubeId, WorkerInfo, WorkerRow,
+    Feature, Key, ReplacedCluster, ResumableRow, RoutingTable, TubeId, WorkerInfo, WorkerRow,
     managed::{
         AttributesRow, CountersRow, DedupRow, DocumentRow, HistorySegmentRow, MessageGroupRow,
         PullOptions, QueueRow, TimeSeriesRow,
@@ -100,12 +100,17 @@ impl MetaRow {
     ///
     /// Only this row changes, so a restore can apply it directly to the rows of a backup.
     pub fn raise_level(&mut self, level: u32) {
-        if self.feature_level < crate::LEVEL_3 && level >= crate::LEVEL_3 {
+        let before = self.feature_level;
+        let begins =
+            |feature: Feature| feature.is_enabled_at(level) && !feature.is_enabled_at(before);
+        if begins(Feature::ExcusedFaults) {
             // Lower levels did not record faults, so assume one for every reservation in progress.
             self.fault_sequence = self.next_sequence;
+        }
+        if begins(Feature::CurrentTimeout) {
             self.first_level_3_job = self.next_job;
         }
-        self.feature_level = self.feature_level.max(level);
+        self.feature_level = before.max(level);
     }
 
     /// Skips job IDs and sequence numbers that a lost cluster may have assigned, after a restore or recovery. Clients

@@ -1,7 +1,7 @@
 //! Hashes of idempotency keys. They are stored in the replicated state, so the way they are computed must not change.
 
 use trellis_api::{IDEMPOTENCY_KEY, Problem};
-use trellis_queue::{LEVEL_4, managed};
+use trellis_queue::{Feature, managed};
 use trellis_tls::sha256;
 use trellis_types::limits;
 
@@ -78,7 +78,11 @@ pub(crate) fn lenient_request_id(
         .filter(|key| !key.is_empty())?;
     let identity = [key.as_bytes(), resource.as_bytes(), &raw.body].join(&0);
     // The key is scoped to its caller only from feature level 4, because an older node would not recognize the retry.
-    let caller = cx.caller.identity().filter(|_| cx.local.at_level(LEVEL_4));
+    let caller = if cx.local.has(Feature::ScopedActionKeys) {
+        cx.caller.identity()
+    } else {
+        None
+    };
     Some(managed::IdempotencyKey {
         hash: hash(kind, &identity),
         scoped_hash: caller.map(|caller| hash(kind, &[caller.as_bytes(), &identity].join(&0))),

@@ -21,7 +21,7 @@ use trellis_node::{
 };
 use trellis_push::Push;
 use trellis_queue::{
-    Command, Machine, RoutingTable,
+    Command, Feature, Machine, RoutingTable,
     managed::{DocumentKind, MessageView, PullCommand, QueueView, ReplaceDocument},
 };
 use trellis_types::{GroupId, Seconds, Timestamp, TubeName, limits};
@@ -335,44 +335,29 @@ impl LocalQueues {
         Some(view.ready + view.delayed + view.reserved + view.buried)
     }
 
-    /// Whether this node has applied feature level 3 or higher. This check does not raise the level.
-    pub fn at_level_3(&self) -> bool {
-        self.at_level(trellis_queue::LEVEL_3)
-    }
-
-    pub(crate) fn at_level(&self, level: u32) -> bool {
-        self.read_local(|replica| replica.machine.feature_level() >= level)
+    /// Whether this node has applied a level that has `feature`. This check does not raise it.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.read_local(|replica| replica.machine.has(feature))
             .unwrap_or(false)
     }
 
-    /// Returns an error that names `feature` if the cluster is below feature level 3. It does not raise the level,
-    /// because that would rule out a rollback as a side effect of a request.
-    pub async fn require_level_3(&self, feature: &str) -> Result<(), Problem> {
-        if !self.at_level_3() {
+    /// Returns an error that names `subject` if the cluster lacks `feature`. It does not raise the
+    /// level, because that would rule out a rollback as a side effect of a request.
+    pub async fn require(&self, feature: Feature, subject: &str) -> Result<(), Problem> {
+        if !self.has(feature) {
             self.catch_up_shared().await?;
         }
-        self.require_applied_level_3(feature)
+        self.require_applied(feature, subject)
     }
 
-    /// As [`Self::require_level_3`], for feature level 4.
-    pub async fn require_level_4(&self, feature: &str) -> Result<(), Problem> {
-        if !self.at_level(trellis_queue::LEVEL_4) {
-            self.catch_up_shared().await?;
-        }
-        self.require_applied_level(trellis_queue::LEVEL_4, feature)
-    }
-
-    /// As [`Self::require_level_3`], for a caller that has already caught up with the leader.
-    pub(crate) fn require_applied_level_3(&self, feature: &str) -> Result<(), Problem> {
-        self.require_applied_level(trellis_queue::LEVEL_3, feature)
-    }
-
-    fn require_applied_level(&self, level: u32, feature: &str) -> Result<(), Problem> {
-        if self.at_level(level) {
+    /// As [`Self::require`], for a caller that has already caught up with the leader.
+    pub(crate) fn require_applied(&self, feature: Feature, subject: &str) -> Result<(), Problem> {
+        if self.has(feature) {
             return Ok(());
         }
+        let level = feature.level();
         let detail = format!(
-            "{feature} requires feature level {level}: upgrade all nodes and run `trellis upgrade finish`"
+            "{subject} requires feature level {level}: upgrade all nodes and run `trellis upgrade finish`"
         );
         Err(Problem::new(Code::UpgradeUnfinished, detail))
     }

@@ -20,7 +20,7 @@ use std::{
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Position, blocking, time};
-use trellis_queue::{LeaderCommand, Setting};
+use trellis_queue::{Feature, LeaderCommand, Setting};
 use trellis_types::NodeId;
 
 use super::{
@@ -318,7 +318,7 @@ impl Maintenance {
         }
         let default_max_messages = context.default_messages_max;
         if consensus.with_machine(|machine| {
-            machine.feature_level() >= trellis_queue::LEVEL_4
+            machine.has(Feature::DefaultMessagesMax)
                 && machine.default_messages_max() != default_max_messages
         }) {
             commands.push(LeaderCommand::Set(Setting::DefaultMessagesMax(

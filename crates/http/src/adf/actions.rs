@@ -5,9 +5,12 @@
 
 use bytes::Bytes;
 use trellis_api::{Code, Problem};
-use trellis_queue::managed::{
-    Disposition, Message, Policy, QueueError, QueuePosition, SendCommand, SendOutcome, SetQueue,
-    SettleCommand, SettleOutcome, Settlement,
+use trellis_queue::{
+    Feature,
+    managed::{
+        Disposition, Message, Policy, QueueError, QueuePosition, SendCommand, SendOutcome,
+        SetQueue, SettleCommand, SettleOutcome, Settlement,
+    },
 };
 use trellis_service::{AuditEntry, Caller, LocalQueues, delete_queue_and_messages, purge_queue};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
@@ -226,8 +229,9 @@ pub(super) async fn return_to_front(local: &LocalQueues, queue: &TubeName, messa
     };
     // From feature level 3, a queue delivers nothing until the settle command ends. Below that level, the queue is
     // paused for the release, unless it is paused already.
-    let needs_pause =
-        messages.len() > 1 && !local.at_level_3() && matches!(remaining_pause().await, Ok(None));
+    let needs_pause = messages.len() > 1
+        && !local.has(Feature::ArrivalOrder)
+        && matches!(remaining_pause().await, Ok(None));
     // Errors are ignored, because the messages also return when their sessions end.
     if needs_pause {
         let _ = local.pause(queue, Seconds(RETURN_PAUSE_SECONDS)).await;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use trellis_consensus::time;
-use trellis_queue::LEVEL_4;
+use trellis_queue::Feature;
 use trellis_types::GroupId;
 use trellis_wire::beanstalk::proxy::Heartbeat;
 
@@ -28,10 +28,11 @@ pub enum ProxyStatus {
 impl DataPlane {
     pub fn proxy_status(&self) -> ProxyStatus {
         let must_leave = self.0.drain.borrow().is_some() && !self.0.is_single_node();
-        let state = self.with_machine(|machine| (machine.feature_level(), machine.group()));
+        let state =
+            self.with_machine(|machine| (machine.has(Feature::ResumableSessions), machine.group()));
         match (state, self.heartbeat()) {
             _ if must_leave => ProxyStatus::Unavailable,
-            (Some((level, _)), _) if level < LEVEL_4 => ProxyStatus::Unsupported,
+            (Some((false, _)), _) => ProxyStatus::Unsupported,
             (Some((_, group)), Some(heartbeat)) => ProxyStatus::Available(group, heartbeat),
             _ => ProxyStatus::Unavailable,
         }

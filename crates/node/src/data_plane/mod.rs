@@ -21,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 use tonic::Status;
 use tracing::{error, warn};
 use trellis_consensus::{BodyStore, Consensus, PinnedBody, time};
-use trellis_queue::LeaderCommand;
+use trellis_queue::{Feature, LeaderCommand};
 use trellis_rpc::pb;
 use trellis_types::{ConnectionId, Epoch, JobId, NodeId, SessionId, Timestamp, TubeName};
 
@@ -283,7 +283,7 @@ impl DataPlane {
     pub(crate) fn is_idle(&self) -> bool {
         let may_be_missed = {
             let sessions = self.0.sessions.lock();
-            !sessions.outbound.is_at_level_4 && sessions.may_have_waiting_client()
+            !sessions.outbound.has(Feature::DeferredCleanup) && sessions.may_have_waiting_client()
         };
         !may_be_missed && self.0.sharding.notifier.is_idle()
     }

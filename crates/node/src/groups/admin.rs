@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use trellis_cluster::{
     AdminError, ClusterContext, HOPS_MAX, change_reply, forward_target, no_leader_reply,
 };
-use trellis_queue::{GroupEntry, Machine, RoutingRule};
+use trellis_queue::{Feature, GroupEntry, RoutingRule};
 use trellis_rpc::pb::{
     self,
     group_change_request::{self, GroupChange},
@@ -23,9 +23,6 @@ use super::{
     table::{commit_table, current_table, link_client, rules, with_machine},
 };
 use crate::tasks::unrouted::RECONNECT_GRACE;
-
-/// The feature level that introduced groups.
-const GROUPS_LEVEL: u32 = 2;
 
 /// The timeout for a forwarded change.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
@@ -129,8 +126,7 @@ pub(super) async fn route_change(
 
 async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> ChangeResult {
     rollout::wait_for_feature_level(context).await?;
-    let level = with_machine(context, Machine::feature_level).unwrap_or_default();
-    if level < GROUPS_LEVEL {
+    if with_machine(context, |machine| machine.has(Feature::Shards)) != Some(true) {
         return Err(AdminError::permanent(
             "some members of this cluster do not support shards: finish the upgrade first (`trellis upgrade finish`)",
         ));

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::future::join_all;
 use tokio::time::{sleep_until, timeout};
 use trellis_consensus::time;
-use trellis_queue::{Machine, RoutingTable};
+use trellis_queue::{Feature, RoutingTable};
 use trellis_rpc::pb;
 use trellis_types::Timestamp;
 
@@ -43,7 +43,7 @@ pub(crate) async fn probe_other_groups(groups: Groups) {
         ) else {
             continue;
         };
-        if data_plane.with_machine(Machine::feature_level) < Some(trellis_queue::LEVEL_3) {
+        if data_plane.with_machine(|machine| machine.has(Feature::ExcusedFaults)) != Some(true) {
             continue;
         }
         let others = table.groups.iter().filter(|group| group.number != home);

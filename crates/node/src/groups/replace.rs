@@ -1,7 +1,7 @@
 //! Replaces a group with a restored or recovered copy of it, or with an empty cluster (`trellis group replace`).
 
 use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, propose};
-use trellis_queue::{GroupEntry, LEVEL_4, LeaderCommand, Machine, RoutingTable};
+use trellis_queue::{Feature, GroupEntry, LeaderCommand, Machine, RoutingTable};
 use trellis_rpc::pb;
 use trellis_types::{GroupId, limits};
 
@@ -66,7 +66,7 @@ pub(super) async fn replace(
         addresses: target.addresses,
     });
     groups.sort_by_key(|group| group.number);
-    if level >= LEVEL_4 && !replaced.is_empty() {
+    if Feature::ReplacedClusters.is_enabled_at(level) && !replaced.is_empty() {
         let commands = replaced.into_iter().map(LeaderCommand::RecordReplaced);
         let proposed = propose(context, commands.collect()).await;
         proposed.map_err(AdminError::retryable)?;

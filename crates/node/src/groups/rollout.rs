@@ -18,7 +18,9 @@ use tonic::{Code, Status};
 use tracing::{info, warn};
 use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, forward_target, propose};
 use trellis_consensus::time;
-use trellis_queue::{GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable};
+use trellis_queue::{
+    Feature, GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable,
+};
 use trellis_rpc::pb::{self, adopt_reply};
 use trellis_types::{GroupId, TubeName};
 
@@ -234,7 +236,7 @@ async fn install_table(
     let Some((is_new, is_fresh, version, level)) = local else {
         return Err(AdminError::retryable("this node is still starting"));
     };
-    if level < 2 {
+    if !Feature::Shards.is_enabled_at(level) {
         return Err(AdminError::permanent(
             "some members of that cluster do not support shards: finish its upgrade first",
         ));

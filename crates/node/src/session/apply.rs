@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use trellis_consensus::BodyStore;
 use trellis_queue::{
-    BatchStatus, CommandReply, CommandStatus, Event, Machine, managed::ManagedReply,
+    BatchStatus, CommandReply, CommandStatus, Event, Feature, Machine, managed::ManagedReply,
 };
 use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId, TubeName};
 use trellis_wire::beanstalk::Request;
@@ -33,6 +33,7 @@ impl SessionTable {
     /// Processes the events of one entry, then drives the affected sessions. Entries must be passed in log order.
     pub(crate) fn on_entry_applied(&mut self, events: &[Event], entry: &AppliedEntry<'_>) {
         let now = entry.now;
+        self.sync_feature_level(entry.machine);
         self.delivery.on_entry_applied(entry.term, entry.machine);
         self.sync_cleanup_policy(entry.machine);
         for event in events {
@@ -202,6 +203,7 @@ impl SessionTable {
                 }
                 session.complete(index, reply);
                 if delivers_jobs(command_reply)
+                    && self.outbound.has(Feature::DeliveryLeases)
                     && let Some(lease) = self.delivery.missing_lease()
                 {
                     session.withhold(index, lease);
@@ -233,13 +235,14 @@ impl SessionTable {
                 _ => None,
             };
             if let Some(job) = reserved_job
-                && self.delivery.is_enabled()
+                && self.outbound.has(Feature::DeliveryLeases)
                 && (session.has_hung_up || session.reply_queue.has_hung_up())
             {
                 session.on_job_after_hang_up(index, job);
             } else {
                 session.complete(index, to_session_reply(command_reply, entry));
                 if delivers_jobs(command_reply)
+                    && self.outbound.has(Feature::DeliveryLeases)
                     && let Some(lease) = self.delivery.missing_lease()
                 {
                     session.withhold(index, lease);

@@ -6,19 +6,18 @@
 
 use std::time::Instant;
 
-use trellis_queue::{LEVEL_4, Machine};
+use trellis_queue::{Feature, Machine};
 use trellis_types::TubeName;
 
 use super::{SessionTable, pipeline::SessionState, tube_refs::IDLE_TIMEOUT};
 
 impl SessionTable {
     fn defers_cleanup(&self) -> bool {
-        self.outbound.is_at_level_4 && !self.shutting_down
+        self.outbound.has(Feature::DeferredCleanup) && !self.shutting_down
     }
 
     /// Decides from the state machine whether cleanup may be deferred.
     pub(super) fn sync_cleanup_policy(&mut self, machine: &Machine) {
-        self.outbound.is_at_level_4 = machine.feature_level() >= LEVEL_4;
         let kept_max = match self.defers_cleanup() {
             true => machine.idle_references_allowed(),
             false => 0,

@@ -10,9 +10,6 @@
 use trellis_queue::Machine;
 use trellis_types::{ConnectionId, Timestamp};
 
-/// The first feature level at which a node needs a delivery lease.
-const DELIVERY_LEASE_LEVEL: u32 = 2;
-
 /// Permission to report the reservations made by entries up to `term` and up to the cluster time `expiry`. The leader
 /// may revoke later reservations until it extends the lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,8 +28,6 @@ pub(crate) struct DeliveryState {
     required: DeliveryLease,
     /// The sequence number that the state machine gives its next reservation, as of that entry.
     next_sequence: u64,
-    /// Whether the cluster's feature level requires delivery leases.
-    is_enabled: bool,
     /// The sessions that may have a withheld reply.
     pub(super) withholding_sessions: Vec<ConnectionId>,
 }
@@ -54,16 +49,11 @@ impl DeliveryState {
     /// Copies the values that come from the state machine, after an entry or a snapshot.
     pub(super) fn sync_with_machine(&mut self, machine: &Machine) {
         self.next_sequence = machine.next_sequence();
-        self.is_enabled = machine.feature_level() >= DELIVERY_LEASE_LEVEL;
-    }
-
-    pub(super) fn is_enabled(&self) -> bool {
-        self.is_enabled
     }
 
     /// Returns the lease that the latest entry's reservations require, or `None` if they may be reported now.
     pub(super) fn missing_lease(&self) -> Option<DeliveryLease> {
-        (self.is_enabled && !self.covers(self.required)).then_some(self.required)
+        (!self.covers(self.required)).then_some(self.required)
     }
 
     pub(super) fn covers(&self, required: DeliveryLease) -> bool {

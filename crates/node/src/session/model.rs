@@ -78,7 +78,6 @@ impl ModelSessionTable {
     /// Creates a table without an incarnation. `start` is the instant at which `now` is zero.
     pub fn new(start: Instant) -> Self {
         let mut table = SessionTable::new(Arc::new(Budget::default()), COMMIT_TIMEOUT, 100);
-        table.outbound.supports_orphans = true;
         table.orphan_ms = Self::ORPHAN_MS;
         Self {
             table,
@@ -449,7 +448,7 @@ impl Clone for ModelSessionTable {
         let mut outbound = copy.table.outbound;
         outbound.batches = old.outbound.batches.clone();
         outbound.tubes = old.outbound.tubes.clone();
-        outbound.is_at_level_4 = old.outbound.is_at_level_4;
+        outbound.level = old.outbound.level;
         outbound.budget.charge(old.outbound.batches.budget_bytes());
         // A struct literal, so that a new field of the table does not compile until it is copied here.
         copy.table = SessionTable {

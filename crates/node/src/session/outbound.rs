@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use trellis_queue::BatchItem;
+use trellis_queue::{BatchItem, Feature};
 use trellis_types::{ConnectionId, TubeName};
 
 use super::{
@@ -16,12 +16,8 @@ pub(crate) struct Outbound {
     pub(crate) batches: BatchQueue,
     pub(crate) tubes: TubeRefs,
     pub(crate) budget: Arc<Budget>,
-    /// Whether the cluster's feature level supports [`PendingItem::Identify`].
-    pub(crate) supports_identify: bool,
-    /// Whether the cluster's feature level supports orphaned reservations, claims and kept pauses (ADR 0021).
-    pub(crate) supports_orphans: bool,
-    /// Whether the cluster has feature level 4, from which nodes keep idle references and defer closes.
-    pub(crate) is_at_level_4: bool,
+    /// The cluster's feature level, as of the last entry or snapshot.
+    pub(super) level: u32,
 }
 
 impl Outbound {
@@ -30,10 +26,12 @@ impl Outbound {
             batches: BatchQueue::default(),
             tubes: TubeRefs::default(),
             budget,
-            supports_identify: false,
-            supports_orphans: false,
-            is_at_level_4: false,
+            level: 0,
         }
+    }
+
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        feature.is_enabled_at(self.level)
     }
 
     /// Charges `bytes` to the budget and adds an item to a batch. Returns the batch's ID.
@@ -91,7 +89,7 @@ impl Outbound {
         if !(self.tubes.remove(tube, kind) || self.tubes.stop_keeping(tube)) {
             return;
         }
-        if self.supports_orphans {
+        if self.has(Feature::KeptPauses) {
             let pending = PendingItem::KeepPause(tube.clone());
             let bytes = INTERNAL_ITEM_BYTES + tube.as_str().len();
             self.push(&internal_item(&pending), pending, None, bytes);

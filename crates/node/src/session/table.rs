@@ -148,8 +148,14 @@ impl SessionTable {
         }
     }
 
+    /// Enables the session features that the cluster's feature level has.
+    pub(crate) fn sync_feature_level(&mut self, machine: &Machine) {
+        self.outbound.level = machine.feature_level();
+    }
+
     /// Handles a snapshot that has replaced this node's state (design 5.9).
     pub(crate) fn on_snapshot_installed(&mut self, machine: &Machine) {
+        self.sync_feature_level(machine);
         self.delivery.sync_with_machine(machine);
         match self.phase {
             Phase::Fenced => {}

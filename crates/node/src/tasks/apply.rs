@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trellis_consensus::{ApplyObserver, Membership, Position, time};
-use trellis_queue::{LEVEL_3, LEVEL_4, Machine, Outcome, managed::Totals};
+use trellis_queue::{Machine, Outcome, managed::Totals};
 use trellis_types::Timestamp;
 
 use super::unrouted::close_unrouted_clients;
@@ -42,16 +42,12 @@ impl DataPlaneObserver {
             self.context.sessions.lock().puts_refused = refused;
         }
     }
-}
 
-impl DataPlaneObserver {
-    /// Enables the session features that the cluster's feature level supports.
+    /// Passes a new feature level to the session table, which sees only the entries with events.
     fn sync_feature_level(&mut self, machine: &Machine) {
         let level = machine.feature_level();
         if std::mem::replace(&mut self.level, level) != level {
-            let outbound = &mut self.context.sessions.lock().outbound;
-            outbound.supports_identify = level >= LEVEL_3;
-            outbound.supports_orphans = level >= LEVEL_4;
+            self.context.sessions.lock().sync_feature_level(machine);
         }
     }
 

@@ -6,7 +6,7 @@ use super::{
     Machine,
     state::{Job, ManagedQueue, PackedState, Reservation, Session, Tube},
 };
-use crate::{JobState, TubeId, managed::MessageGroupId};
+use crate::{Feature, JobState, TubeId, managed::MessageGroupId};
 
 impl Machine {
     pub(super) fn tube_by_name(&self, name: &TubeName) -> Option<&Tube> {
@@ -22,9 +22,9 @@ impl Machine {
         self.tubes.get_mut(tube)?.managed.as_deref_mut()
     }
 
-    /// Returns whether the tube is a managed queue and the cluster has reached feature level 3.
-    pub(super) fn is_level_3_queue(&self, tube: TubeId) -> bool {
-        self.at_level_3() && self.managed(tube).is_some()
+    /// Returns whether the tube is a managed queue and the cluster has `feature`.
+    pub(super) fn is_queue_with(&self, tube: TubeId, feature: Feature) -> bool {
+        self.has(feature) && self.managed(tube).is_some()
     }
 
     /// Returns `None` if the tube does not exist or is a plain tube.

@@ -38,7 +38,7 @@ use self::state::{
     MessageGroup, NameMap, Reservation, ResumableTable, Timers, Tubes,
 };
 use crate::{
-    Change, Key, LEVEL_3, LEVEL_4, MetaRow, Outcome, RoutingTable, TubeId, WorkerInfo,
+    Change, Key, MetaRow, Outcome, RoutingTable, TubeId, WorkerInfo,
     managed::{Attributes, MessageGroupId},
 };
 
@@ -182,14 +182,6 @@ impl Machine {
             }
             out.changes.push(Change::Row(key));
         }
-    }
-
-    fn at_level_3(&self) -> bool {
-        self.meta.feature_level >= LEVEL_3
-    }
-
-    fn at_level_4(&self) -> bool {
-        self.meta.feature_level >= LEVEL_4
     }
 
     /// Returns the next number of the counter that orders reservations, blocked reserves and buried jobs.

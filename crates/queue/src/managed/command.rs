@@ -6,7 +6,7 @@ use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
 use super::{DeadLetterReason, DedupMode, DocumentKind, Policy};
-use crate::WorkerInfo;
+use crate::{Feature, WorkerInfo, level::managed_level};
 
 /// Creates a queue, converts a tube to one, or replaces a queue's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,20 +82,17 @@ pub struct Message {
 impl Message {
     /// Returns the feature level that sending this message requires.
     pub fn level(&self) -> u32 {
-        if self.ttr.is_some() {
-            return crate::LEVEL_4;
-        }
         let has_full_window = self
             .dedup
             .is_some_and(|dedup| dedup.mode == DedupMode::FullWindow);
-        match self.imported.is_some()
-            || self.trailer_bytes > 0
-            || self.keeps_key_order
-            || has_full_window
-        {
-            true => crate::LEVEL_3,
-            false => 2,
-        }
+        managed_level([
+            (Feature::ImportedState, self.imported.is_some()),
+            (
+                Feature::Sqs,
+                self.trailer_bytes > 0 || self.keeps_key_order || has_full_window,
+            ),
+            (Feature::MessageTtr, self.ttr.is_some()),
+        ])
     }
 }
 

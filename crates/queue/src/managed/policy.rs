@@ -2,6 +2,8 @@
 
 use trellis_types::{Seconds, TubeName};
 
+use crate::Feature;
+
 /// The settings that make a tube a managed queue. The sender of a command fills in the defaults, so that `apply` does
 /// not depend on those of a release.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,10 +95,46 @@ impl Policy {
 
     /// Returns the feature level that these settings require.
     pub fn level(&self) -> u32 {
-        match self.history.is_some() || self.history_bytes.is_some() {
-            true => crate::LEVEL_3,
-            false => 2,
+        let newest = self.clone().restrict_to(0);
+        newest
+            .map_or(Feature::ManagedQueues, |(feature, _)| feature)
+            .level()
+    }
+
+    /// Removes the settings that `level` does not have. Returns the feature of the newest one that
+    /// was set, and its name for an error message.
+    pub fn restrict_to(&mut self, level: u32) -> Option<(Feature, &'static str)> {
+        // Every field is listed, so that a new setting does not compile until it has a feature.
+        let Self {
+            max_retries: _,
+            retry_delay: _,
+            retry_delay_max: _,
+            dead_letter_queue: _,
+            exhausted: _,
+            processing_timeout: _,
+            retention: _,
+            messages_max: _,
+            bytes_max: _,
+            operations_per_day: _,
+            concurrency: _,
+            rate: _,
+            per_key:
+                PerKeyPolicy {
+                    concurrency: _,
+                    ordered: _,
+                    fair: _,
+                },
+            closed: _,
+            history,
+            history_bytes,
+        } = self;
+        let mut newest = None;
+        if !Feature::MessageHistory.is_enabled_at(level)
+            && (history.take(), history_bytes.take()) != (None, None)
+        {
+            newest = Some((Feature::MessageHistory, "message history"));
         }
+        newest
     }
 }
 

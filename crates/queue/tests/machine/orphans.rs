@@ -1,8 +1,6 @@
 //! Tests of workers that outlive their node: orphaned reservations, takeovers and pauses.
 
-use trellis_queue::{
-    Command, CommandReply, CommandStatus, FEATURE_LEVEL, LEVEL_3, LeaderCommand, Setting,
-};
+use trellis_queue::{Command, CommandReply, CommandStatus, FEATURE_LEVEL, LeaderCommand, Setting};
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};
 
 use crate::fixture::{Fixture, incarnation, put};
@@ -115,7 +113,7 @@ fn an_orphaned_reservation_ends_with_its_grace_period_or_ttr() {
 
 #[test]
 fn a_pause_outlasts_the_incarnation_of_its_only_worker() {
-    for (level, is_kept) in [(LEVEL_3, false), (FEATURE_LEVEL, true)] {
+    for (level, is_kept) in [(3, false), (FEATURE_LEVEL, true)] {
         let (mut fixture, _, worker, client) = reserved_elsewhere(level);
         fixture.add_reference(worker, "empty");
         assert_eq!(fixture.pause(client, "empty", 100), CommandReply::Paused);
@@ -128,7 +126,7 @@ fn a_pause_outlasts_the_incarnation_of_its_only_worker() {
 
 #[test]
 fn below_level_4_nothing_is_orphaned_or_taken_over() {
-    let (mut fixture, job, worker, client) = reserved_elsewhere(LEVEL_3);
+    let (mut fixture, job, worker, client) = reserved_elsewhere(3);
     fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(worker.incarnation));
     assert_eq!(
         fixture.request(client, claim(Command::Delete { job })),

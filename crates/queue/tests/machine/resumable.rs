@@ -1,9 +1,8 @@
 //! Tests of the sessions that a proxy resumes on another node (ADR 0022).
 
 use trellis_queue::{
-    Command, CommandReply, CommandStatus, FEATURE_LEVEL, JobRow, JobState, Key, LEVEL_3,
-    LeaderCommand, NumberedCommand, Protocol, ResumeCommand, Row, Setting, UndeliveredJobs,
-    WorkerInfo,
+    Command, CommandReply, CommandStatus, FEATURE_LEVEL, JobRow, JobState, Key, LeaderCommand,
+    NumberedCommand, Protocol, ResumeCommand, Row, Setting, UndeliveredJobs, WorkerInfo,
 };
 use trellis_types::{
     JobId, ResumeRefusal, ResumeRequest, SessionId, SessionKey, Timestamp, WriteNumber, limits,
@@ -516,7 +515,7 @@ fn a_full_table_refuses_only_what_would_enlarge_it() {
 #[test]
 fn nothing_is_numbered_below_level_4() {
     let mut fixture = Fixture::new();
-    fixture.set(Setting::FeatureLevel(LEVEL_3));
+    fixture.set(Setting::FeatureLevel(3));
     let session = fixture.new_session();
     assert_eq!(
         fixture.request(session, numbered(1, mail())),

@@ -74,7 +74,9 @@ pub(crate) async fn create(
     Permissions::parse(&body.rights).map_err(|reason| Problem::contradiction("rights", &reason))?;
     let kind = body.kind.filter(|kind| *kind == TokenKind::Sqs);
     if kind.is_some() {
-        cx.local.require_level_3("an SQS access key").await?;
+        cx.local
+            .require(trellis_queue::Feature::Sqs, "an SQS access key")
+            .await?;
     }
     let token = GeneratedToken::of_kind(kind.unwrap_or_default(), &body.name, &body.rights, days)
         .map_err(|reason| Problem::contradiction("name", &reason))?;

@@ -8,8 +8,9 @@ use trellis_api::{
     routes,
     send::SentMessages,
 };
-use trellis_queue::managed::{
-    self, DeadLetterReason, ImportedDeadLetter, ImportedState, QueuePosition,
+use trellis_queue::{
+    Feature,
+    managed::{self, DeadLetterReason, ImportedDeadLetter, ImportedState, QueuePosition},
 };
 use trellis_types::{Priority, Seconds, limits};
 
@@ -54,7 +55,7 @@ pub(crate) async fn import(
         .read_linearizable(move |replica| replica.machine.is_queue(&name))
         .await?;
     cx.local
-        .require_applied_level_3("importing message history")?;
+        .require_applied(Feature::ImportedState, "importing message history")?;
     if !exists {
         return Err(Problem::no_queue(queue.as_str()));
     }

@@ -7,7 +7,10 @@ use trellis_api::{
     sqs::{self, SqsSettings},
 };
 use trellis_push::{Annotations, DeliveryKind, SqsAnnotations};
-use trellis_queue::managed::{ManagedView, Policy};
+use trellis_queue::{
+    Feature,
+    managed::{ManagedView, Policy},
+};
 use trellis_types::TubeName;
 
 use crate::local::LocalQueues;
@@ -71,7 +74,7 @@ pub(super) fn apply(
     let Some(changed) = changes.sqs else {
         return Ok((policy, stored));
     };
-    local.require_applied_level_3("an SQS queue")?;
+    local.require_applied(Feature::Sqs, "an SQS queue")?;
     if let Some(mismatch) = sqs::mismatch(name, &policy) {
         let detail =
             format!("with these settings the queue {mismatch}, which SQS clients do not expect");

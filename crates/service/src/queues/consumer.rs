@@ -10,7 +10,7 @@ use trellis_api::{
 use trellis_push::{
     Annotations, Consumer as StoredConsumer, DeliveryKind, Headers, Schedule, Secret, url_origin,
 };
-use trellis_queue::managed::Policy;
+use trellis_queue::{Feature, managed::Policy};
 use trellis_types::TubeName;
 
 use super::{render, settings::update};
@@ -201,7 +201,7 @@ pub(super) async fn validate(
     let headers = body.headers.as_ref().map(Headers::parse).transpose();
     let headers = headers.map_err(|reason| Problem::malformed("headers", reason))?;
     if headers.as_ref().is_some_and(|value| !value.is_empty()) {
-        check_level_3_option(local, body.kind, "headers").await?;
+        check_url_option(local, body.kind, "headers").await?;
     }
     if let Some(prefix) = body.id_prefix.as_ref().filter(|value| !value.is_empty()) {
         // A period would be ambiguous in the signed text, where it separates the ID from the timestamp.
@@ -212,14 +212,14 @@ pub(super) async fn validate(
             );
             return Err(Problem::malformed("id_prefix", detail));
         }
-        check_level_3_option(local, body.kind, "id_prefix").await?;
+        check_url_option(local, body.kind, "id_prefix").await?;
     }
     Ok((given, headers))
 }
 
 /// Checks an option that only webhooks have. It requires feature level 3, because nodes of earlier releases would
 /// ignore it when they deliver.
-async fn check_level_3_option(
+async fn check_url_option(
     local: &LocalQueues,
     kind: ConsumerKind,
     field: &str,
@@ -228,7 +228,9 @@ async fn check_level_3_option(
         let detail = format!("only the kind \"url\" accepts `{field}`");
         return Err(Problem::contradiction(field, &detail));
     }
-    local.require_level_3(&format!("`{field}`")).await
+    local
+        .require(Feature::WebhookOptions, &format!("`{field}`"))
+        .await
 }
 
 /// The result of [`put_schedule_queue`].

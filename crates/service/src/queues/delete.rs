@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use trellis_api::{Code, Precondition, Problem, Request, routes};
-use trellis_queue::managed::{DropQueue, ManagedView, Policy, Purge, QueueError, SetQueue};
+use trellis_queue::{
+    Feature,
+    managed::{DropQueue, ManagedView, Policy, Purge, QueueError, SetQueue},
+};
 use trellis_types::TubeName;
 
 use super::settings::{ATTEMPTS_MAX, update};
@@ -84,7 +87,7 @@ async fn remove(
             (*selection, Some(managed.totals.arrivals()))
         }
     };
-    if !local.at_level_3() {
+    if !local.has(Feature::PurgeOnDelete) {
         // Run the steps in their own task. Otherwise a client that disconnects would leave the queue closed.
         let removing = remove_in_steps(local.clone(), name.clone(), managed, selection);
         return tokio::spawn(removing)

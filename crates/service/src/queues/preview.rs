@@ -6,7 +6,7 @@
 use trellis_api::{Code, Problem, Request, queues::Preview, routes};
 use trellis_push::{Annotations, Secret};
 use trellis_queue::{
-    LEVEL_4,
+    Feature,
     managed::{Policy, QueueError, SetQueue},
 };
 use trellis_types::{Seconds, limits};
@@ -59,13 +59,13 @@ pub(crate) async fn preview(
         salt: 0,
         annotations,
     };
-    let (checked, level) = cx.local.read_local(|replica| {
+    let (checked, is_lazy) = cx.local.read_local(|replica| {
         (
             replica.machine.check_set_queue(&set),
-            replica.machine.feature_level(),
+            replica.machine.has(Feature::LazyConversion),
         )
     })?;
-    if checked == Err(QueueError::MemoryFull) && converts_jobs && level < LEVEL_4 {
+    if checked == Err(QueueError::MemoryFull) && converts_jobs && !is_lazy {
         let detail = "there is not enough memory to convert this tube's jobs; after `trellis upgrade finish`, a tube of any size can be converted";
         return Err(Problem::new(Code::MemoryFull, detail));
     }

@@ -6,10 +6,7 @@ use trellis_api::{
     sqs::has_fifo_name,
 };
 use trellis_push::Annotations;
-use trellis_queue::{
-    LEVEL_3,
-    managed::{ManagedView, Policy, QueueError, QueueView, SetQueue},
-};
+use trellis_queue::managed::{ManagedView, Policy, QueueError, QueueView, SetQueue};
 use trellis_types::{Seconds, Timestamp, TubeName};
 
 use super::{
@@ -132,10 +129,10 @@ pub(super) fn check_fifo(
 }
 
 pub(super) fn check_level(local: &LocalQueues, policy: &Policy) -> Result<(), Problem> {
-    match policy.level() < LEVEL_3 {
-        true => Ok(()),
-        false => local.require_applied_level_3("message history"),
-    }
+    let newest = policy.clone().restrict_to(0);
+    newest.map_or(Ok(()), |(feature, name)| {
+        local.require_applied(feature, name)
+    })
 }
 
 async fn change(

@@ -10,7 +10,7 @@ use trellis_api::{
 use trellis_node::Node;
 use trellis_push::{Annotations, DeliveryKind, OutgoingMode, Push};
 use trellis_queue::{
-    LEVEL_4,
+    Feature,
     managed::{
         DeliveryBlocker, FailureRecord, ManagedView, MessageView, Phase, QueueActivity, QueueError,
         QueueView,
@@ -65,7 +65,7 @@ pub(crate) fn statuses(
         statuses.extend(activities.into_iter().map(|activity| {
             let activity = activity?;
             let queue = &activity.queue;
-            let error = match level >= LEVEL_4 {
+            let error = match Feature::LastFailure.is_enabled_at(level) {
                 true => receiver_error(queue, now),
                 false => push
                     .zip(queue.managed.as_ref())

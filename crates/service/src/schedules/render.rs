@@ -6,6 +6,7 @@ use trellis_api::{
     schedules::{LastStatus, Missed, Schedule, schedule_queue_name},
 };
 use trellis_push::{Annotations, LastRun, Schedule as StoredSchedule, Timing};
+use trellis_queue::Feature;
 use trellis_types::TubeName;
 
 use crate::{calendar::format_seconds, local::LocalQueues, queues::status::receiver_error};
@@ -33,7 +34,7 @@ pub(super) fn schedule(
     // it.
     let failed = failure
         .as_ref()
-        .filter(|diagnosis| diagnosis.has_failed && local.at_level_3())
+        .filter(|diagnosis| diagnosis.has_failed && local.has(Feature::FailedScheduleStatus))
         .map(|_| LastStatus::Failed);
     let body = serde_json::from_slice(&schedule.message.body());
     Schedule {

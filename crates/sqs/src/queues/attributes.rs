@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use trellis_api::sqs::{DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX, WAIT_SECONDS_MAX};
 use trellis_push::SqsEncryption;
+use trellis_queue::Feature;
 use trellis_types::Seconds;
 
 use super::{
@@ -99,7 +100,9 @@ pub(super) async fn check_level(
     }
     // A node of an earlier release would neither report the attributes nor keep them when it changes the queue.
     if cx.encrypted_volumes && encryption != SqsEncryption::default() {
-        cx.local.require_level_4("an encryption attribute").await?;
+        cx.local
+            .require(Feature::SqsEncryption, "an encryption attribute")
+            .await?;
     }
     Ok(())
 }

@@ -1,17 +1,18 @@
 //! Finds queues. SQS sees neither plain tubes nor queues that are being deleted.
 
 use trellis_api::Problem;
-use trellis_queue::managed::{ManagedView, QueueView};
+use trellis_queue::{
+    Feature,
+    managed::{ManagedView, QueueView},
+};
 use trellis_service::LocalQueues;
 use trellis_types::TubeName;
 
 use super::settings::Settings;
 use crate::error::Result;
 
-const FEATURE: &str = "the SQS protocol";
-
 pub(crate) async fn check_level(local: &LocalQueues) -> Result<()> {
-    Ok(local.require_level_3(FEATURE).await?)
+    Ok(local.require(Feature::Sqs, "the SQS protocol").await?)
 }
 
 /// Returns a queue's settings as this node has applied them.

@@ -22,7 +22,7 @@ use trellis_checker::{
     history::{self, Header, Record, Requirements, TimeBounds, VERSION, managed::ManagedLoad},
     workload::Profile,
 };
-use trellis_queue::{FEATURE_LEVEL, LEVEL_4};
+use trellis_queue::{FEATURE_LEVEL, Feature};
 use trellis_testkit::recording::{
     self,
     managed::{COMPLETION_TIMEOUT, Load},
@@ -162,7 +162,8 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let out = File::create(history_path).map_err(describe_error)?;
     let net = Net::new(seed);
     // Below feature level 4, the proxy is only a load balancer.
-    let uses_proxy = earlier_level.is_none_or(|level| level >= LEVEL_4);
+    let uses_proxy =
+        earlier_level.is_none_or(|level| Feature::ResumableSessions.is_enabled_at(level));
     let clients = client_context(node_count, uses_proxy, &net, profile, Box::new(out), header);
     let mut world = World::new(seed, net, clients.clone(), NODE_LEASE)?;
     if let Some(level) = earlier_level {
@@ -324,8 +325,7 @@ fn report_dead_letter_incidents(world: &World) {
         let queue = node.data_plane().with_machine(|machine| {
             let mut names = machine.queues().map(|(name, _)| name.clone());
             // Below level 4 the leader records the fault for all queues.
-            names
-                .find(|name| machine.feature_level() >= LEVEL_4 && name.as_str().ends_with(".dead"))
+            names.find(|name| machine.has(Feature::QueueFaults) && name.as_str().ends_with(".dead"))
         });
         if let Some(queue) = queue.flatten() {
             node.data_plane().report_queue_incident(&queue);

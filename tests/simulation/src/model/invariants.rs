@@ -243,7 +243,7 @@ impl InvariantChecker {
                     record.closed = true;
                     continue;
                 }
-                Command::CancelReserve => continue,
+                Command::CancelReserve | Command::Identify(_) => continue,
                 _ => {}
             }
             let command = match &item.command {

@@ -6,7 +6,7 @@
 //! gone. In the latter case it is submitted again. Later commands must not overtake it, so they either join the same
 //! batch, where the state machine skips them, or stay queued.
 
-use trellis_queue::Command;
+use trellis_queue::{Command, Feature};
 use trellis_types::{JobId, SessionId};
 use trellis_wire::beanstalk::Request;
 
@@ -21,7 +21,8 @@ impl SessionState {
     /// Returns whether a command must be submitted as a claim.
     pub(super) fn needs_claim(&self, command: &Command, outbound: &Outbound) -> bool {
         let job = command.claimed_job();
-        outbound.supports_orphans && job.is_some_and(|job| !self.reserved_jobs.contains(&job))
+        outbound.has(Feature::OrphanedReservations)
+            && job.is_some_and(|job| !self.reserved_jobs.contains(&job))
     }
 
     /// Requeues a claim and the requests after it, because `holder` has the job. The claim then waits for a read that

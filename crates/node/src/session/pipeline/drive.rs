@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use trellis_queue::{
-    BatchItem, Command,
+    BatchItem, Command, Feature,
     managed::{ManagedReply, PullCommand, QueueError},
 };
 use trellis_types::{Seconds, TubeName, limits};
@@ -125,7 +125,7 @@ impl SessionState {
             }
             // An unused tube may still exist in the state machine, but must not be found.
             SlotAction::Submit(Command::PauseTube { tube, .. })
-                if context.outbound.is_at_level_4 =>
+                if context.outbound.has(Feature::DeferredCleanup) =>
             {
                 if index > 0 {
                     return false;
@@ -210,7 +210,10 @@ impl SessionState {
     /// Submits the worker's protocol and address, once per session, if the feature level supports that.
     fn identify(&mut self, outbound: &mut Outbound) {
         // While `blocking_batch` is set, an extra item could push the request itself into the next batch.
-        if self.identified || !outbound.supports_identify || self.blocking_batch.is_some() {
+        if self.identified
+            || !outbound.has(Feature::WorkerIdentity)
+            || self.blocking_batch.is_some()
+        {
             return;
         }
         self.identified = true;

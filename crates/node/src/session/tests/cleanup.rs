@@ -1,6 +1,6 @@
 //! Tests of idle tube references and deferred closes, which exist from feature level 4.
 
-use trellis_queue::{LEVEL_4, Setting};
+use trellis_queue::Setting;
 
 use super::*;
 use crate::session::{
@@ -12,7 +12,7 @@ const IDLE_TIMEOUT_MS: u64 = IDLE_TIMEOUT.as_millis() as u64;
 
 fn at_level_4() -> SessionFixture {
     let mut fixture = SessionFixture::new();
-    fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(LEVEL_4)));
+    fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(4)));
     let lease = DeliveryLease {
         term: 1,
         expiry: Timestamp(u64::MAX),
@@ -80,7 +80,7 @@ fn an_idle_reference_is_cleared_after_its_timeout() {
 #[test]
 fn below_level_4_a_reference_is_cleared_at_once() {
     let mut fixture = SessionFixture::new();
-    fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(LEVEL_4 - 1)));
+    fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(3)));
     fixture.visit([Request::Use(tube("mail"))]);
     assert!(!fixture.has_tube("mail"));
 }

@@ -1,6 +1,6 @@
 //! Applies leader commands, including changes to the replicated settings.
 
-use crate::{LeaderCommand, Outcome, Setting, machine::Machine};
+use crate::{Feature, LeaderCommand, Outcome, Setting, machine::Machine};
 
 impl Machine {
     pub(super) fn apply_leader_command(&mut self, command: &LeaderCommand, out: &mut Outcome) {
@@ -28,12 +28,12 @@ impl Machine {
             LeaderCommand::RecordFault => self.record_fault(),
             LeaderCommand::RecordQueueFault(queue) => self.record_queue_fault(queue),
             LeaderCommand::SkipIds(count) => {
-                if self.at_level_4() {
+                if self.has(Feature::ReplacedClusters) {
                     self.meta.skip_ids(*count);
                 }
             }
             LeaderCommand::RecordReplaced(cluster) => {
-                if self.at_level_4() {
+                if self.has(Feature::ReplacedClusters) {
                     self.meta.record_replaced(*cluster);
                 }
             }
@@ -52,21 +52,29 @@ impl Machine {
             Setting::TubesMax(max) => self.meta.tubes_max = max,
             Setting::WatchNamesMax(max) => self.meta.watch_names_max = max,
             Setting::HistoryBytesMax(max) => {
-                if self.at_level_3() {
+                if self.has(Feature::MessageHistory) {
                     self.meta.history_bytes_max = Some(max);
                     self.trim_history_to_budget();
                 }
             }
             Setting::HistoryClusterId(cluster_id) => self.set_history_cluster_id(cluster_id),
             Setting::DefaultMessagesMax(max) => {
-                if self.at_level_4() {
+                if self.has(Feature::DefaultMessagesMax) {
                     self.meta.default_messages_max = max;
                 }
             }
             Setting::FeatureLevel(level) => {
-                let was_below_level_3 = !self.at_level_3();
+                let before = self.meta.feature_level;
                 self.meta.raise_level(level);
-                if was_below_level_3 && self.at_level_3() {
+                let indexed = [
+                    Feature::ExcusedFaults,
+                    Feature::SharedTurn,
+                    Feature::ArrivalOrder,
+                ];
+                if indexed
+                    .iter()
+                    .any(|feature| self.has(*feature) && !feature.is_enabled_at(before))
+                {
                     self.reindex_queues();
                 }
                 self.reindex_all_ages();

@@ -10,7 +10,7 @@
 use trellis_types::{JobId, SessionId, Timestamp};
 
 use crate::{
-    Command, CommandReply, CommandStatus, Event, Key, Outcome,
+    Command, CommandReply, CommandStatus, Event, Feature, Key, Outcome,
     machine::{Machine, state::Reservation},
     managed::AttemptOutcome,
 };
@@ -30,7 +30,10 @@ impl Machine {
             .session(reservation.holder)
             .and_then(|session| session.worker.clone());
         let is_message = self.queue_of(job).is_some();
-        if !self.at_level_4() || until <= self.meta.now || (is_message && worker.is_none()) {
+        if !self.has(Feature::OrphanedReservations)
+            || until <= self.meta.now
+            || (is_message && worker.is_none())
+        {
             return false;
         }
         let orphaned = Reservation {
@@ -71,8 +74,9 @@ impl Machine {
                     && self.incarnations.contains_key(&incarnation))
         };
         let reservation = self.reservations.get(&job).copied().filter(is_foreign);
-        let Some(reservation) = reservation.filter(|_| self.at_level_4()) else {
-            return self.apply_command(session, command, out);
+        let reservation = match reservation {
+            Some(reservation) if self.has(Feature::OrphanedReservations) => reservation,
+            _ => return self.apply_command(session, command, out),
         };
         if let Some(holder) = self.active_holder(job) {
             return CommandStatus::Reply(CommandReply::ReservedBy(holder));

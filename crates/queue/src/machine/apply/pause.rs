@@ -3,7 +3,7 @@
 use trellis_types::{Seconds, Timestamp, TubeName};
 
 use crate::{
-    CommandReply, Key, Outcome, TubeId,
+    CommandReply, Feature, Key, Outcome, TubeId,
     machine::{Machine, state::KEPT_FOR_PAUSE},
 };
 
@@ -46,7 +46,8 @@ impl Machine {
     /// Keeps a paused tube until its pause ends, so that workers that reconnect to another node still find it paused.
     /// Does nothing below feature level 4.
     pub(super) fn keep_pause(&mut self, id: TubeId) {
-        if self.at_level_4() && self.tubes.get(id).is_some_and(|tube| tube.is_paused()) {
+        if self.has(Feature::KeptPauses) && self.tubes.get(id).is_some_and(|tube| tube.is_paused())
+        {
             self.mark_dirty(Key::Tube(id));
             if let Some(tube) = self.tubes.get_mut(id) {
                 tube.add_reference(KEPT_FOR_PAUSE);
@@ -56,7 +57,7 @@ impl Machine {
 
     pub(super) fn set_pause(&mut self, id: TubeId, pause: Seconds, until: Timestamp) {
         self.mark_dirty(Key::Tube(id));
-        let records_end = self.at_level_4() && pause == Seconds(0);
+        let records_end = self.has(Feature::PauseEndTime) && pause == Seconds(0);
         let Some(tube) = self.tubes.get_mut(id) else {
             return;
         };

@@ -2,7 +2,7 @@
 
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName};
 
-use crate::{CommandReply, CommandStatus, JobState, level, machine::Machine};
+use crate::{CommandReply, CommandStatus, Feature, JobState, machine::Machine};
 
 impl Machine {
     /// Reserves the most urgent ready job of `tubes`, or blocks the session (protocol 5.3 and 6.6; design 6).
@@ -102,11 +102,11 @@ impl Machine {
             holder,
             deadline,
             sequence,
-            reserved_at: match self.meta.feature_level >= level::UNDELIVERED_MIN_LEVEL {
+            reserved_at: match self.has(Feature::UndeliveredReservations) {
                 true => self.meta.now,
                 false => Timestamp(0),
             },
-            initial_ttr: match self.is_level_3_queue(tube) {
+            initial_ttr: match self.is_queue_with(tube, Feature::CurrentTimeout) {
                 true => ttr,
                 false => Seconds(0),
             },

@@ -18,7 +18,7 @@ use trellis_types::{
 };
 
 use crate::{
-    Command, CommandReply, CommandStatus, DetachedSession, Event, KeptReservation, Key,
+    Command, CommandReply, CommandStatus, DetachedSession, Event, Feature, KeptReservation, Key,
     LatestReserve, NumberedCommand, Outcome, ResumableRow, ResumeCommand, Resumed, SessionOwner,
     WriteReply,
     machine::{Machine, state::Reservation},
@@ -33,7 +33,7 @@ impl Machine {
         out: &mut Outcome,
     ) -> CommandStatus {
         let (key, write, command) = (numbered.key, numbered.write, &numbered.command);
-        if !self.at_level_4() || !is_write(command) {
+        if !self.has(Feature::ResumableSessions) || !is_write(command) {
             return CommandStatus::Reply(CommandReply::Undecodable);
         }
         let existing = self.resumable.get(key);
@@ -101,7 +101,7 @@ impl Machine {
         out: &mut Outcome,
     ) -> CommandReply {
         let ResumeCommand { key, request, .. } = *command;
-        if !self.at_level_4() {
+        if !self.has(Feature::ResumableSessions) {
             return CommandReply::Undecodable;
         }
         if let Err(refusal) = self.check_resume(session, key, request) {

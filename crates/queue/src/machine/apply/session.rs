@@ -4,7 +4,7 @@ use trellis_types::{JobId, SessionId};
 
 use super::managed::faults::AbandonReason;
 use crate::{
-    CommandReply, Event, Outcome, UndeliveredJobs, level,
+    CommandReply, Event, Feature, Outcome, UndeliveredJobs,
     machine::{Machine, state::Session},
     managed::{AttemptOutcome, ManagedReply},
 };
@@ -75,7 +75,7 @@ impl Machine {
                     .collect()
             })
             .unwrap_or_default();
-        let tracks_undelivered = self.meta.feature_level >= level::UNDELIVERED_MIN_LEVEL;
+        let tracks_undelivered = self.has(Feature::UndeliveredReservations);
         for (sequence, job) in reservations {
             let undelivered = undelivered
                 .from_sequence

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use trellis_types::{JobId, Timestamp};
 
 use crate::{
-    JobState, Key, Outcome, TubeId,
+    Feature, JobState, Key, Outcome, TubeId,
     machine::{
         Machine,
         state::{Job, PackedState, ReadyKey, Reservation},
@@ -56,7 +56,7 @@ impl Machine {
                 self.returned_expired.push(id);
             }
         }
-        let ready_since = match self.at_level_4() {
+        let ready_since = match self.has(Feature::ReadyTime) {
             true => self.meta.now,
             false => Timestamp(0),
         };
@@ -126,7 +126,7 @@ impl Machine {
     /// From feature level 3, a managed queue defers this until the end of the command, which may still release an
     /// earlier message with the same key.
     pub(super) fn dispatch_returned(&mut self, tube: TubeId, out: &mut Outcome) {
-        if self.is_level_3_queue(tube) {
+        if self.is_queue_with(tube, Feature::ArrivalOrder) {
             self.queues_to_dispatch.insert(tube);
         } else {
             self.dispatch(tube, out);

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use trellis_types::{JobId, SessionId};
 
 use crate::{
-    Key, WorkerInfo,
+    Feature, Key, WorkerInfo,
     machine::{Machine, state::sizes::PULL_WORKER_BYTES},
 };
 
 impl Machine {
     pub(super) fn identify(&mut self, session: SessionId, worker: &Arc<WorkerInfo>) {
-        if self.at_level_3() {
+        if self.has(Feature::WorkerIdentity) {
             self.mark_dirty(Key::Worker(session));
             self.set_worker(session, worker.clone());
         }
@@ -51,8 +51,9 @@ impl Machine {
     /// Records the worker of a reservation that has just begun or was orphaned. If memory is short, the worker is
     /// omitted, so that the delivery need not be refused.
     pub(super) fn set_pull_worker(&mut self, job: JobId, worker: Option<&Arc<WorkerInfo>>) {
-        if let Some(worker) =
-            worker.filter(|_| self.at_level_3() && self.has_memory_for_pull_worker())
+        if let Some(worker) = worker
+            && self.has(Feature::WorkerIdentity)
+            && self.has_memory_for_pull_worker()
         {
             self.account_memory(0, PULL_WORKER_BYTES);
             self.reservation_workers.insert(job, worker.clone());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::error::{LoadError, ensure};
 use crate::{
-    Row, TubeId,
+    Feature, Row, TubeId,
     machine::{
         Machine,
         state::{
@@ -78,7 +78,7 @@ impl Machine {
             segments,
         } = pending;
         let mut dead_letter_queues = Vec::new();
-        let at_level_3 = self.at_level_3();
+        let has_shared_turn = self.has(Feature::SharedTurn);
         for (id, row) in queues {
             let tube = self.tubes.get_mut(id).ok_or_else(|| {
                 LoadError(format!(
@@ -87,7 +87,7 @@ impl Machine {
                 ))
             })?;
             let mut managed = ManagedQueue::new(row.config);
-            managed.shares_turn = at_level_3 && managed.config.policy.per_key.fair;
+            managed.shares_turn = has_shared_turn && managed.config.policy.per_key.fair;
             let missing = || LoadError(format!("the queue {} has no counters", tube.name));
             managed.counters = counters.remove(&id).ok_or_else(missing)?.counters;
             for resolution in Resolution::ALL {

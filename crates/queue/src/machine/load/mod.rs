@@ -22,8 +22,8 @@ use super::{
     },
 };
 use crate::{
-    BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, Row, SessionOwner, TubeId,
-    TubeRow, WorkerRow,
+    BlockedReserveRow, Feature, IncarnationRow, JobRow, JobState, MetaRow, Row, SessionOwner,
+    TubeId, TubeRow, WorkerRow,
 };
 
 impl Machine {
@@ -271,7 +271,7 @@ impl Loader {
                 .tubes
                 .get(job.tube)
                 .ok_or_else(|| LoadError(format!("job {id} does not belong to a tube")))?;
-            let may_follow_queue = machine.at_level_3() && tube.managed.is_some();
+            let may_follow_queue = machine.has(Feature::CurrentTimeout) && tube.managed.is_some();
             ensure(job.ttr >= Seconds(1) || may_follow_queue, || {
                 format!("job {id} has no TTR")
             })?;
@@ -287,7 +287,8 @@ impl Loader {
                 }
                 (PackedState::Reserved, Some(reservation))
                     if (is_lease(reservation.holder) && tube.managed.is_some())
-                        || (reservation.holder == SessionId::ORPHAN && machine.at_level_4()) =>
+                        || (reservation.holder == SessionId::ORPHAN
+                            && machine.has(Feature::OrphanedReservations)) =>
                 {
                     reservation.state()
                 }

@@ -17,7 +17,7 @@ use trellis_types::{
 };
 
 use super::{Machine, state::PackedState};
-use crate::{IncarnationView, JobView, ServerView, TubeView};
+use crate::{Feature, IncarnationView, JobView, ServerView, TubeView};
 
 impl Machine {
     /// Returns the cluster time of the last applied entry.
@@ -110,6 +110,11 @@ impl Machine {
     /// Returns the feature level, which selects the behavior of `apply`. It is 0 until the first leader sets it.
     pub fn feature_level(&self) -> u32 {
         self.meta.feature_level
+    }
+
+    /// Returns whether the cluster's feature level has `feature`.
+    pub fn has(&self, feature: Feature) -> bool {
+        feature.is_enabled_at(self.meta.feature_level)
     }
 
     /// See [`Setting::DefaultMessagesMax`](crate::Setting::DefaultMessagesMax).

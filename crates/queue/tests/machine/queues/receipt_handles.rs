@@ -1,7 +1,7 @@
 //! Tests of SQS receipt handles whose delivery has ended, and of repeated receives.
 
 use trellis_queue::{
-    LEVEL_3, LEVEL_4, Protocol, WorkerInfo,
+    Protocol, WorkerInfo,
     managed::{IdempotencyKey, PerKeyPolicy},
 };
 
@@ -99,7 +99,7 @@ impl Scenario {
 
 #[test]
 fn any_handle_deletes_the_message_from_level_4() {
-    for (level, expected) in [(LEVEL_3, "reserved"), (LEVEL_4, "gone")] {
+    for (level, expected) in [(3, "reserved"), (4, "gone")] {
         let mut scenario = Scenario::new(level, standard());
         let first = scenario.expired_handle("q");
         scenario.expired_handle("q");
@@ -114,7 +114,7 @@ fn any_handle_deletes_the_message_from_level_4() {
 
 #[test]
 fn a_delivery_over_another_protocol_invalidates_earlier_handles() {
-    let mut scenario = Scenario::new(LEVEL_4, standard());
+    let mut scenario = Scenario::new(4, standard());
     let before = scenario.expired_handle("q");
     scenario.expired_handle("q");
     scenario.pull(PullCommand {
@@ -133,7 +133,7 @@ fn a_delivery_over_another_protocol_invalidates_earlier_handles() {
 fn a_handle_deletes_a_dead_letter_until_its_new_queue_delivers_it() {
     for (is_delivered, expected) in [(false, "gone"), (true, "ready")] {
         let mut scenario = Scenario::new(
-            LEVEL_4,
+            4,
             Policy {
                 max_retries: Some(1),
                 ..standard()
@@ -156,7 +156,7 @@ fn with_ordered_keys_only_the_latest_handle_deletes() {
         ..PerKeyPolicy::default()
     };
     let mut scenario = Scenario::new(
-        LEVEL_4,
+        4,
         Policy {
             per_key,
             ..standard()
@@ -169,7 +169,7 @@ fn with_ordered_keys_only_the_latest_handle_deletes() {
 
 #[test]
 fn a_late_visibility_change_hides_only_a_message_that_nobody_has_received_since() {
-    let mut scenario = Scenario::new(LEVEL_4, standard());
+    let mut scenario = Scenario::new(4, standard());
     let first = scenario.expired_handle("q");
     assert_eq!(scenario.settle(first, HIDE), SettleOutcome::Late);
     scenario.wait(99);
@@ -188,7 +188,7 @@ fn a_late_visibility_change_hides_only_a_message_that_nobody_has_received_since(
 
 #[test]
 fn below_level_4_a_late_visibility_change_is_stale() {
-    let mut scenario = Scenario::new(LEVEL_3, standard());
+    let mut scenario = Scenario::new(3, standard());
     let handle = scenario.expired_handle("q");
     assert_eq!(scenario.settle(handle, HIDE), SettleOutcome::Stale(1));
     assert_eq!(scenario.fixture.state(scenario.job), "ready");
@@ -196,7 +196,7 @@ fn below_level_4_a_late_visibility_change_is_stale() {
 
 #[test]
 fn a_receive_with_a_finished_attempt_id_is_a_new_receive_from_level_4() {
-    for (level, expected) in [(LEVEL_3, 0), (LEVEL_4, 1)] {
+    for (level, expected) in [(3, 0), (4, 1)] {
         let mut scenario = Scenario::new(level, standard());
         scenario
             .fixture

@@ -2,7 +2,7 @@
 //! deduplication windows and the time of the first delivery (ADR 0020).
 
 use trellis_queue::{
-    LEVEL_3, Machine,
+    Machine,
     managed::{Dedup, DedupMode, DocumentKind, PerKeyPolicy, ReplaceDocument},
 };
 
@@ -176,7 +176,7 @@ fn a_full_window_outlasts_dead_lettering_and_moves_but_not_deletion() {
 
 #[test]
 fn the_first_delivery_is_recorded_from_level_3() {
-    for level in [2, LEVEL_3] {
+    for level in [2, 3] {
         let (mut fixture, client) = setup_at_level(level);
         fixture.configure_queue(client, "q", fifo());
         let job = fixture.send_message(client, "q", message("body"));
@@ -188,7 +188,7 @@ fn the_first_delivery_is_recorded_from_level_3() {
         }
         assert_eq!(
             fixture.message(job).first_delivered,
-            starts[0].filter(|_| level == LEVEL_3)
+            starts[0].filter(|_| level == 3)
         );
     }
 }
@@ -216,7 +216,7 @@ fn commands_with_sqs_features_require_level_3() {
         Command::Pull(Box::new(consecutive_pull(1))),
         Command::ReplaceDocument(Box::new(task)),
     ] {
-        assert_eq!(command.level(), LEVEL_3, "{command:?}");
+        assert_eq!(command.level(), 3, "{command:?}");
     }
     assert_eq!(send(keyed_message("k")).level(), 2);
 }

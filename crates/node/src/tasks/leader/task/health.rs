@@ -1,6 +1,6 @@
 //! Writes the findings of the fault detector to the log (ADR 0015).
 
-use trellis_queue::{IncarnationView, LEVEL_4, LeaderCommand, Machine};
+use trellis_queue::{Feature, IncarnationView, LeaderCommand, Machine};
 use trellis_types::Timestamp;
 
 use super::{LeaderTask, ProposalKind};
@@ -62,7 +62,7 @@ fn fault_commands(faults: &Faults, machine: &Machine) -> Vec<LeaderCommand> {
     }
     let own = faults.queues.iter().filter(|name| machine.is_queue(name));
     let commands: Vec<_> = own.cloned().map(LeaderCommand::RecordQueueFault).collect();
-    match faults.cluster || (machine.feature_level() < LEVEL_4 && !commands.is_empty()) {
+    match faults.cluster || (!machine.has(Feature::QueueFaults) && !commands.is_empty()) {
         true => vec![LeaderCommand::RecordFault],
         false => commands,
     }

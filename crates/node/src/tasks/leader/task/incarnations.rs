@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use trellis_consensus::time;
-use trellis_queue::{LEVEL_4, LeaderCommand, Machine};
+use trellis_queue::{Feature, LeaderCommand};
 use trellis_types::IncarnationId;
 
 use super::{LeaderTask, ProposalKind};
 
-/// The first feature level at which reservations can be revoked.
-const REVOCATION_LEVEL: u32 = 2;
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 impl LeaderTask {
@@ -57,8 +55,10 @@ impl LeaderTask {
         let lease_expiry = self.leases.revoke(incarnation);
         // Suspend first, or the revoked jobs would go back to the same node's waiters.
         commands.push(LeaderCommand::SuspendIncarnation(incarnation));
-        let level = self.consensus.with_machine(Machine::feature_level);
-        if level >= REVOCATION_LEVEL {
+        if self
+            .consensus
+            .with_machine(|machine| machine.has(Feature::DeliveryLeases))
+        {
             commands.push(LeaderCommand::RevokeReservations {
                 incarnation,
                 after: lease_expiry,
@@ -75,7 +75,11 @@ impl LeaderTask {
     ) {
         let age = self.liveness.age(incarnation, time::now());
         let keep_ms = self.context.orphan_ms(age.unwrap_or_default());
-        if keep_ms > 0 && self.consensus.with_machine(Machine::feature_level) >= LEVEL_4 {
+        if keep_ms > 0
+            && self
+                .consensus
+                .with_machine(|machine| machine.has(Feature::OrphanedReservations))
+        {
             let until = self.next_timestamp().after_ms(keep_ms);
             commands.push(LeaderCommand::OrphanReservations { incarnation, until });
         }

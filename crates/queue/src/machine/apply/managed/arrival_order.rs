@@ -4,7 +4,7 @@
 use trellis_types::{JobId, Timestamp};
 
 use crate::{
-    TubeId,
+    Feature, TubeId,
     machine::{Machine, state::PackedState},
 };
 
@@ -12,7 +12,7 @@ impl Machine {
     /// Returns whether the queue delivers each key's messages in order of arrival, which requires ordered keys and
     /// feature level 3.
     pub(super) fn is_fifo(&self, tube: TubeId) -> bool {
-        self.at_level_3()
+        self.has(Feature::ArrivalOrder)
             && self
                 .managed(tube)
                 .is_some_and(|managed| managed.config.policy.per_key.ordered)
@@ -21,7 +21,10 @@ impl Machine {
     /// Finds the latest message that has the same key as `id` and is not ready. If it is delayed and has never been
     /// delivered, returns when it becomes due.
     pub(super) fn last_delay_in_message_group(&self, id: JobId) -> Option<Timestamp> {
-        let message_group = self.message_group_of(id).filter(|_| self.at_level_3())?;
+        if !self.has(Feature::Sqs) {
+            return None;
+        }
+        let message_group = self.message_group_of(id)?;
         let not_ready = &self
             .managed(self.message_groups.get(&message_group)?.tube)?
             .arrival_order

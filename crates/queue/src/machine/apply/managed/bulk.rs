@@ -10,7 +10,7 @@ use trellis_types::JobId;
 
 use super::{memory::MemoryPurpose, settle::RemovalReason};
 use crate::{
-    JobState, Outcome, TubeId,
+    Feature, JobState, Outcome, TubeId,
     machine::{
         Machine,
         state::{Job, PackedState},
@@ -37,7 +37,9 @@ impl Machine {
             _ => None,
         };
         let mut jobs = command.jobs.clone();
-        if self.at_level_3() && !matches!(command.action, BulkOperation::Delete { .. }) {
+        if self.has(Feature::AtomicBulkActions)
+            && !matches!(command.action, BulkOperation::Delete { .. })
+        {
             jobs.retain(|id| {
                 self.is_selected(*id, tube, command) && !self.reservations.contains_key(id)
             });
@@ -117,7 +119,7 @@ impl Machine {
     /// Returns the source queue of a dead letter, if it exists and is not closed. From feature level 4, a recreated
     /// queue of the same name counts as the source.
     fn redrive_target(&self, id: JobId) -> Option<TubeId> {
-        let source = match self.at_level_4() {
+        let source = match self.has(Feature::RedriveByName) {
             true => self.queue_named(&self.attributes.get(&id)?.dead_letter.as_ref()?.queue)?,
             false => self.dead_letter_source(id)?,
         };
@@ -141,7 +143,7 @@ impl Machine {
             // From feature level 3, a dead letter that is in flight in another queue is left to that queue's workers.
             BulkOperation::Delete { .. }
                 if is_in_flight
-                    && self.at_level_3()
+                    && self.has(Feature::DeadLetterOwnership)
                     && self.jobs.get(id).is_some_and(|job| job.tube != queue) =>
             {
                 false
@@ -168,7 +170,7 @@ impl Machine {
                     return false;
                 };
                 let state = match self.jobs.get(id).map(|job| job.state) {
-                    Some(PackedState::Delayed(until)) if self.at_level_3() => {
+                    Some(PackedState::Delayed(until)) if self.has(Feature::DelayedMoves) => {
                         JobState::Delayed { until }
                     }
                     _ => JobState::Ready,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use trellis_types::{TubeName, limits};
 
 use crate::{
-    Key, Outcome, TubeId,
+    Feature, Key, Outcome, TubeId,
     machine::{
         Machine,
         state::{
@@ -45,23 +45,21 @@ impl Machine {
         let size_before = queue.map_or(0, |managed| {
             queue_bytes(&managed.config.policy, &managed.config.annotations)
         });
-        let converted = existing
-            .filter(|_| is_new)
-            .and_then(|tube| self.tubes.get(tube));
+        let jobs = existing
+            .and_then(|tube| self.tubes.get(tube))
+            .map_or(0, |tube| tube.job_count());
         // From feature level 4, a converted job reserves its memory when it first fails. Otherwise the tubes that most
         // need a limit could not get one.
-        let failure_bytes = converted
-            .filter(|_| !self.at_level_4())
-            .map_or(0, |tube| tube.job_count().saturating_mul(FAILURE_BYTES));
+        let (failure_bytes, backlog) = if is_new && !self.has(Feature::LazyConversion) {
+            (jobs.saturating_mul(FAILURE_BYTES), 0)
+        } else {
+            (0, jobs)
+        };
         let size = queue_bytes(
             &self.policy_at_current_level(&command.policy),
             &command.annotations,
         )
         .saturating_add(failure_bytes);
-        let backlog = existing
-            .filter(|_| !is_new || self.at_level_4())
-            .and_then(|tube| self.tubes.get(tube))
-            .map_or(0, |tube| tube.job_count());
         if !self.may_grow(size_before, size) && !self.may_grow_to_drain(size_before, size, backlog)
         {
             return Err(QueueError::MemoryFull);
@@ -157,11 +155,9 @@ impl Machine {
 
     /// Removes the settings that the current feature level does not support, because older nodes would ignore them.
     fn policy_at_current_level(&self, policy: &Policy) -> Policy {
-        Policy {
-            history: policy.history.filter(|_| self.at_level_3()),
-            history_bytes: policy.history_bytes.filter(|_| self.at_level_3()),
-            ..policy.clone()
-        }
+        let mut policy = policy.clone();
+        policy.restrict_to(self.meta.feature_level);
+        policy
     }
 
     /// A tube that has had jobs buries exhausted messages, so that converting it loses none. A new queue drops them.
@@ -177,10 +173,10 @@ impl Machine {
         for resolution in Resolution::ALL {
             self.mark_dirty(Key::TimeSeries(tube, resolution));
         }
-        let (now, at_level_4) = (self.meta.now, self.at_level_4());
+        let (now, is_lazy) = (self.meta.now, self.has(Feature::LazyConversion));
         if let Some(tube) = self.tubes.get_mut(tube) {
             let mut managed = ManagedQueue::new(config);
-            if at_level_4 && tube.has_jobs() {
+            if is_lazy && tube.has_jobs() {
                 managed.counters.converted_before = self.meta.next_job;
             }
             managed.counters.totals.moved_in = tube.job_count();

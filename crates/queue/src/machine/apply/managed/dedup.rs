@@ -10,7 +10,7 @@
 use trellis_types::Timestamp;
 
 use crate::{
-    Key, TubeId,
+    Feature, Key, TubeId,
     machine::{
         Machine,
         state::sizes::{dedup_record_bytes, record_weight},
@@ -60,11 +60,10 @@ impl Machine {
     /// Returns when the timer next removes an expired record. Below feature level 4 there is no timer, and only
     /// commands remove them.
     pub(crate) fn next_dedup_sweep(&self) -> Option<Timestamp> {
-        let (expires_at, _) = self
-            .dedup_records
-            .by_expiry
-            .first()
-            .filter(|_| self.at_level_4())?;
+        if !self.has(Feature::DedupSweep) {
+            return None;
+        }
+        let (expires_at, _) = self.dedup_records.by_expiry.first()?;
         // A record without an expiry has `u64::MAX`, which overflows here and yields `None`.
         let at = expires_at.0.checked_next_multiple_of(SWEEP_INTERVAL_MS);
         at.map(Timestamp)
@@ -94,10 +93,14 @@ impl Machine {
         idempotency_key: IdempotencyKey,
     ) -> ([u64; 2], u64) {
         let shared = self.dedup_key(tube, idempotency_key.hash);
-        let scoped = idempotency_key
-            .scoped_hash
-            .filter(|_| self.at_level_3() && self.dedup_record(shared).is_none());
-        let key = scoped.map_or(shared, |hash| self.dedup_key(tube, hash));
+        let key = if let Some(hash) = idempotency_key.scoped_hash
+            && self.has(Feature::ScopedMessageKeys)
+            && self.dedup_record(shared).is_none()
+        {
+            self.dedup_key(tube, hash)
+        } else {
+            shared
+        };
         (key, idempotency_key.fingerprint)
     }
 

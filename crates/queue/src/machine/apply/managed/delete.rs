@@ -9,7 +9,7 @@ use trellis_types::{Seconds, Timestamp};
 
 use super::settle::RemovalReason;
 use crate::{
-    CommandReply, Event, Key, Outcome, TubeId,
+    CommandReply, Event, Feature, Key, Outcome, TubeId,
     machine::{Machine, state::sizes::managed_bytes},
     managed::{DropQueue, ManagedReply, QueueError, Resolution},
 };
@@ -27,7 +27,7 @@ impl Machine {
             return ManagedReply::Refused(QueueError::Conflict(version));
         }
         let arrivals = managed.counters.totals.arrivals();
-        let may_purge = self.at_level_3()
+        let may_purge = self.has(Feature::PurgeOnDelete)
             && command.purge.is_some_and(|purge| {
                 purge
                     .arrivals
@@ -108,7 +108,7 @@ impl Machine {
             });
         }
         // The plain tube remains if a client watches it, and must not inherit the queue's pause.
-        if self.at_level_4() {
+        if self.has(Feature::DeletionEndsPause) {
             self.set_pause(tube, Seconds(0), Timestamp(0));
         }
         self.remove_tube_if_unused(tube);

@@ -8,7 +8,7 @@ use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName, limits};
 
 use super::{counters::metered_operations, memory::MemoryPurpose};
 use crate::{
-    CommandReply, CommandStatus, Outcome, TubeId,
+    CommandReply, CommandStatus, Feature, Outcome, TubeId,
     machine::{Machine, state::PackedState},
     managed::{
         DedupItem, DedupMode, DedupRecord, ManagedReply, PullCommand, PullOptions, PulledMessage,
@@ -34,7 +34,9 @@ impl Machine {
         let Some(tube) = self.queue_named(&pull.tube) else {
             return reply(ManagedReply::Refused(QueueError::NoQueue));
         };
-        if let Some(job) = pull.only_message.filter(|_| self.at_level_3()) {
+        if let Some(job) = pull.only_message
+            && self.has(Feature::PullById)
+        {
             let pulled = self.pull_by_id(tube, job, session, pull);
             return reply(ManagedReply::Pulled(pulled.into_iter().collect()));
         }
@@ -62,7 +64,7 @@ impl Machine {
                 None if self.has_memory(1, limits::JOB_MEMORY_BYTES, MemoryPurpose::Delivery) => {}
                 // Memory is full, but workers must be able to drain the queue to free it. Serve the pull without a
                 // deduplication record.
-                None if self.at_level_3() => dedup_key = None,
+                None if self.has(Feature::MemoryAccounting) => dedup_key = None,
                 None => return reply(ManagedReply::Refused(QueueError::MemoryFull)),
             }
         }
@@ -71,10 +73,14 @@ impl Machine {
             bytes_max: pull.bytes_max,
             timeout: pull.timeout,
             lease: pull.lease,
-            consecutive: pull.consecutive && self.at_level_3(),
+            consecutive: pull.consecutive && self.has(Feature::ConsecutivePulls),
             dedup_key: dedup_key.map(|(dedup_key, _)| dedup_key),
             fingerprint: dedup_key.map_or(0, |(_, fingerprint)| fingerprint),
-            worker: pull.worker.clone().filter(|_| self.at_level_3()),
+            worker: if self.has(Feature::WorkerIdentity) {
+                pull.worker.clone()
+            } else {
+                None
+            },
         };
         let is_poll = pull.wait == Some(Seconds(0));
         let suspended = self
@@ -255,7 +261,7 @@ impl Machine {
             hash,
             DedupRecord {
                 fingerprint,
-                expires_at: match self.at_level_4() {
+                expires_at: match self.has(Feature::PullKeyWindow) {
                     true => self.meta.now.after_ms(limits::IDEMPOTENCY_WINDOW_MS),
                     false => last_deadline.after_ms(PULL_DEDUP_GRACE_MS),
                 },

@@ -13,7 +13,7 @@ use trellis_types::{JobId, Seconds};
 
 use super::settle::RemovalReason;
 use crate::{
-    DiscardReason, Outcome, TubeId,
+    DiscardReason, Feature, Outcome, TubeId,
     machine::{
         Machine,
         state::{AgeIndex, PackedState, ReadyKey, Tube},
@@ -47,7 +47,7 @@ impl Machine {
 
     fn retention_of(&self, tube: TubeId) -> Option<Seconds> {
         let retention = self.managed(tube)?.config.policy.retention?;
-        self.at_level_4().then_some(retention)
+        self.has(Feature::ExactRetention).then_some(retention)
     }
 
     pub(super) fn expire(&mut self, job: JobId, out: &mut Outcome) {

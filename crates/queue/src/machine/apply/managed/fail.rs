@@ -4,10 +4,10 @@
 //! retries, or that a worker rejects, is *dead*. It moves to the dead-letter queue or, if there is none, is buried or
 //! dropped according to the policy.
 
-use trellis_types::{JobId, TubeName};
+use trellis_types::{JobId, Timestamp, TubeName};
 
 use crate::{
-    DiscardReason, JobState, Key, Outcome, TubeId,
+    DiscardReason, Feature, JobState, Key, Outcome, TubeId,
     machine::{
         Machine,
         hash::RowHasher,
@@ -53,10 +53,10 @@ impl Machine {
             self.requeue(id, backoff, update, out);
             return;
         }
-        let reservation = self.reservations.get(&id).filter(|_| self.at_level_3());
-        let since = reservation
-            .map(|reservation| reservation.reserved_at)
-            .unwrap_or_default();
+        let since = match self.reservations.get(&id) {
+            Some(reservation) if self.has(Feature::FirstDeliveryTime) => reservation.reserved_at,
+            _ => Timestamp(0),
+        };
         let attributes = self.attributes_mut(id);
         if attributes.failures == 0 && attributes.dead_letter.is_none() {
             attributes.first_delivered = since;
@@ -128,8 +128,10 @@ impl Machine {
             .get(tube)
             .map_or_else(TubeName::default_tube, |tube| tube.name.clone());
         let at = self.meta.now;
-        let job = self.jobs.get(id).filter(|_| self.at_level_3());
-        let attempt = job.map_or(0, |job| job.reserves);
+        let attempt = match self.jobs.get(id) {
+            Some(job) if self.has(Feature::DeadLetterOwnership) => job.reserves,
+            _ => 0,
+        };
         let attributes = self.attributes_mut(id);
         let info = DeadLetterInfo {
             queue: name,
@@ -163,7 +165,7 @@ impl Machine {
             Some(ExhaustedAction::Bury) | None => {
                 // From feature level 3, a dead letter from another queue keeps its original source, so that it can
                 // still be redriven.
-                if !self.at_level_3()
+                if !self.has(Feature::DeadLetterOwnership)
                     || self
                         .dead_letter_source(id)
                         .is_none_or(|source| source == tube)

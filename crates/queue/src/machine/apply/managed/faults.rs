@@ -17,7 +17,7 @@ use super::{
     last_failure::{DISCONNECTED, TIMED_OUT},
 };
 use crate::{
-    Key, Outcome, TubeId,
+    Feature, Key, Outcome, TubeId,
     machine::{
         Machine,
         state::{Job, is_lease},
@@ -35,7 +35,10 @@ pub(crate) enum AbandonReason {
 impl Machine {
     /// Returns whether a cluster fault may have prevented the worker from settling the message.
     fn is_interrupted(&self, job: JobId) -> bool {
-        let Some(reservation) = self.reservations.get(&job).filter(|_| self.at_level_3()) else {
+        if !self.has(Feature::ExcusedFaults) {
+            return false;
+        }
+        let Some(reservation) = self.reservations.get(&job) else {
             return false;
         };
         // A lease can be settled through any node, so any suspended node may have lost its settlement.
@@ -53,7 +56,7 @@ impl Machine {
 
     /// Returns whether the leader must record cluster faults in the log.
     pub fn records_faults(&self) -> bool {
-        self.at_level_3() && self.counts.queues > 0
+        self.has(Feature::ExcusedFaults) && self.counts.queues > 0
     }
 
     /// Returns the earliest delivery timeout, if it cannot fire until a
@@ -64,13 +67,16 @@ impl Machine {
     }
 
     pub(crate) fn record_fault(&mut self) {
-        if self.at_level_3() {
+        if self.has(Feature::ExcusedFaults) {
             self.meta.fault_sequence = self.meta.next_sequence;
         }
     }
 
     pub(crate) fn record_queue_fault(&mut self, name: &TubeName) {
-        let Some(tube) = self.queue_named(name).filter(|_| self.at_level_4()) else {
+        if !self.has(Feature::QueueFaults) {
+            return;
+        }
+        let Some(tube) = self.queue_named(name) else {
             return;
         };
         self.mark_dirty(Key::Counters(tube));
@@ -81,7 +87,7 @@ impl Machine {
     }
 
     pub(crate) fn confirm_health(&mut self, through: Timestamp, out: &mut Outcome) {
-        if self.at_level_3() {
+        if self.has(Feature::ExcusedFaults) {
             self.meta.health_confirmed = self.meta.health_confirmed.max(through.min(self.meta.now));
             self.fire_timers(limits::BACKLOG_TIMERS_PER_TICK, out);
         }
@@ -106,7 +112,7 @@ impl Machine {
         };
         self.record_attempt(id, outcome);
         let error = match reason {
-            _ if !self.at_level_3() => "",
+            _ if !self.has(Feature::AbandonErrors) => "",
             AbandonReason::TimedOut => TIMED_OUT,
             AbandonReason::Disconnected => DISCONNECTED,
         };
@@ -116,7 +122,7 @@ impl Machine {
     /// Returns the timer index for this tube's reservations. From feature level 3, queues have their own, because their
     /// timeouts need the leader's confirmation.
     pub(crate) fn deadline_index(&mut self, tube: TubeId) -> &mut BTreeSet<(Timestamp, JobId)> {
-        match self.is_level_3_queue(tube) {
+        match self.is_queue_with(tube, Feature::ExcusedFaults) {
             true => &mut self.timers.delivery_timeouts,
             false => &mut self.timers.ttr,
         }

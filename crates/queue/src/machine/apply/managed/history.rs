@@ -11,7 +11,7 @@
 use trellis_types::{Timestamp, limits};
 
 use crate::{
-    Change, Key, Outcome, TubeId,
+    Change, Feature, Key, Outcome, TubeId,
     machine::{Machine, digest::managed::record_fingerprint},
     managed::{HistoryRecord, HistorySegment, SegmentRecord},
 };
@@ -215,7 +215,7 @@ impl Machine {
     /// A restored or recovered cluster may lack the last records of the old one. Setting the first ID also counts as a
     /// change, because the state may come from a backup that predates it.
     pub(crate) fn set_history_cluster_id(&mut self, cluster: u64) {
-        if !self.at_level_3() {
+        if !self.has(Feature::MessageHistory) {
             return;
         }
         let previous = std::mem::replace(&mut self.meta.history_cluster_id, cluster);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use trellis_types::{JobId, limits};
 
 use crate::{
-    Key, TubeId,
+    Feature, Key, TubeId,
     machine::Machine,
     managed::{AttemptOutcome, FailureRecord},
 };
@@ -23,7 +23,7 @@ impl Machine {
         error: &str,
     ) {
         let error = match outcome {
-            _ if !self.at_level_4() => return,
+            _ if !self.has(Feature::LastFailure) => return,
             AttemptOutcome::Failed | AttemptOutcome::Rejected => error,
             AttemptOutcome::Buried => "the worker buried the job",
             // A webhook releases its message with an error during an outage of the receiver.

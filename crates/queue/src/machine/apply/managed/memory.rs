@@ -9,7 +9,7 @@
 use trellis_types::{JobId, limits::JOB_MEMORY_BYTES};
 
 use crate::{
-    TubeId,
+    Feature, TubeId,
     machine::{
         Machine,
         state::sizes::{
@@ -46,7 +46,7 @@ impl Machine {
             MemoryPurpose::Statistics => limit / 32,
             MemoryPurpose::Delivery => limit / 16,
         };
-        !self.at_level_3()
+        !self.has(Feature::MemoryAccounting)
             || extra_bytes == 0
             || self.memory_bytes().saturating_add(extra_bytes) <= limit.saturating_add(headroom)
     }
@@ -57,7 +57,7 @@ impl Machine {
             .jobs
             .len()
             .saturating_add(self.counts.extra_job_equivalents);
-        match self.at_level_3() {
+        match self.has(Feature::MemoryAccounting) {
             true => self.has_free_bytes(bytes, purpose),
             false => used.saturating_add(items) < self.meta.jobs_max,
         }

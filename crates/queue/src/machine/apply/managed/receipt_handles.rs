@@ -8,7 +8,7 @@ use trellis_types::JobId;
 
 use super::settle::RemovalReason;
 use crate::{
-    Outcome, Protocol, TubeId, WorkerInfo,
+    Feature, Outcome, Protocol, TubeId, WorkerInfo,
     machine::{Machine, state::PackedState},
     managed::{AttemptOutcome, Disposition, SettleOutcome, Settlement, SqsRedeliveries},
 };
@@ -16,7 +16,8 @@ use crate::{
 impl Machine {
     /// Returns whether a pull by `worker` follows the rules of SQS.
     pub(super) fn is_sqs_pull(&self, worker: Option<&WorkerInfo>) -> bool {
-        self.at_level_4() && worker.is_some_and(|worker| worker.protocol == Protocol::Sqs)
+        self.has(Feature::ReceiptHandles)
+            && worker.is_some_and(|worker| worker.protocol == Protocol::Sqs)
     }
 
     /// Records that `tube` has delivered this attempt over SQS.

@@ -3,10 +3,10 @@
 //! These functions append to the [`EntryReport`](crate::machine::state::EntryReport). At the end of the entry,
 //! `apply` assigns the records to history segments and moves the rest into its outcome.
 
-use trellis_types::{JobId, Timestamp};
+use trellis_types::{JobId, Seconds, Timestamp};
 
 use crate::{
-    Timing, TimingKind, TubeId,
+    Feature, Timing, TimingKind, TubeId,
     machine::Machine,
     managed::{Attempt, AttemptOutcome, ExitReason, HistoryRecord, MessageExit},
 };
@@ -34,7 +34,7 @@ impl Machine {
         let started = match (reservation.reserved_at, self.reservation_length(id)) {
             // A reservation that another session has claimed with `touch` has no start time. Use the time of the latest
             // `touch` instead.
-            (Timestamp(0), Some(length)) if self.at_level_4() => {
+            (Timestamp(0), Some(length)) if self.has(Feature::OrphanedReservations) => {
                 reservation.deadline.before_ms(length.as_ms())
             }
             (since, _) => since,
@@ -83,12 +83,15 @@ impl Machine {
         let Some(message) = self.message(id) else {
             return;
         };
-        let job = self.jobs.get(id).filter(|_| self.at_level_4());
+        let ttr = match self.jobs.get(id) {
+            Some(job) if self.has(Feature::MessageTtr) => job.ttr,
+            _ => Seconds(0),
+        };
         let exit = Some(MessageExit {
             reason,
             created: message.created,
             priority: message.priority,
-            ttr: job.map(|job| job.ttr).unwrap_or_default(),
+            ttr,
             attempts: message.attempt,
             failures: message.failures,
             error: message.error,

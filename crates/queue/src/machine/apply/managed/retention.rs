@@ -11,7 +11,7 @@ use trellis_types::{JobId, Seconds, Timestamp, TubeName};
 
 use super::settle::RemovalReason;
 use crate::{
-    DiscardReason, Key, Outcome, TubeId,
+    DiscardReason, Feature, Key, Outcome, TubeId,
     machine::{
         Machine,
         hash::RowHasher,
@@ -31,7 +31,10 @@ impl Machine {
     /// Below feature level 4, schedules a retention check within one retention period from now, or cancels it if the
     /// queue has no retention period.
     pub(super) fn schedule_retention_check(&mut self, tube: TubeId) {
-        let Some(managed) = self.managed(tube).filter(|_| !self.at_level_4()) else {
+        if self.has(Feature::ExactRetention) {
+            return;
+        }
+        let Some(managed) = self.managed(tube) else {
             return;
         };
         let at = managed.counters.retention_check_at;
@@ -64,9 +67,9 @@ impl Machine {
         let retention = self
             .managed(tube)
             .and_then(|managed| managed.config.policy.retention);
-        let Some(retention) = retention.filter(|_| !self.at_level_4()) else {
-            self.set_retention_check(tube, Timestamp(0));
-            return;
+        let retention = match retention {
+            Some(retention) if !self.has(Feature::ExactRetention) => retention,
+            _ => return self.set_retention_check(tube, Timestamp(0)),
         };
         if let Some((since, oldest)) = self.sample_oldest(tube)
             && since.after(retention) <= self.meta.now
@@ -197,7 +200,10 @@ impl Machine {
     /// The start is normally computed from the job's creation time and delay, which needs no attributes row. Call this
     /// before the delay is cut short or overwritten.
     pub(crate) fn pin_retention_start(&mut self, job: JobId) {
-        if !self.at_level_3() || self.queue_of(job).is_none() || self.lacks_failure_memory(job) {
+        if !self.has(Feature::RetentionAfterDelay)
+            || self.queue_of(job).is_none()
+            || self.lacks_failure_memory(job)
+        {
             return;
         }
         let at = self
@@ -217,7 +223,9 @@ impl Machine {
             .and_then(|attributes| attributes.arrival);
         match arrival {
             Some(arrival) => Some(arrival.at),
-            None if self.at_level_3() => self.jobs.get(job).map(|job| job.created.after(job.delay)),
+            None if self.has(Feature::RetentionAfterDelay) => {
+                self.jobs.get(job).map(|job| job.created.after(job.delay))
+            }
             None => self.jobs.get(job).map(|job| job.created),
         }
     }

@@ -12,7 +12,7 @@ use trellis_types::{
 
 use super::{counters::metered_operations, memory::MemoryPurpose, timeout::FOLLOWS_QUEUE};
 use crate::{
-    JobState, Key, Outcome, TubeId,
+    Feature, JobState, Key, Outcome, TubeId,
     machine::{
         Machine,
         apply::put::NewJob,
@@ -62,7 +62,7 @@ impl Machine {
 
         // From feature level 4, if a message of an ordered key is refused, the key's later messages in this request are
         // too. Otherwise they would overtake its retry.
-        let keeps_order = self.at_level_4() && self.is_fifo(tube);
+        let keeps_order = self.has(Feature::OrderedRefusals) && self.is_fifo(tube);
         let mut refused_keys = BTreeMap::new();
         let mut outcomes = Vec::with_capacity(command.messages.len());
         for (index, message) in (0_u32..).zip(&command.messages) {
@@ -134,7 +134,11 @@ impl Machine {
             return SendOutcome::Duplicate(first);
         }
         let body_bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX);
-        let imported = message.imported.as_deref().filter(|_| self.at_level_3());
+        let imported = if self.has(Feature::ImportedState) {
+            message.imported.as_deref()
+        } else {
+            None
+        };
         let is_plain =
             message.key.is_none() && message.labels.is_empty() && message.dedup.is_none();
         match self.check_admission(tube, body_bytes) {
@@ -148,7 +152,7 @@ impl Machine {
             Err(error) => return SendOutcome::Refused(error),
             Ok(()) => {}
         }
-        let trailer_bytes = match self.at_level_3() {
+        let trailer_bytes = match self.has(Feature::Sqs) {
             true => message.trailer_bytes.min(body_bytes),
             false => 0,
         };
@@ -211,8 +215,12 @@ impl Machine {
         if let Some(imported) = imported {
             self.import_failures(id, imported, message.delay_ms);
         }
-        let own_ttr = message.ttr.filter(|_| self.at_level_4());
-        let ttr = match self.at_level_3() {
+        let own_ttr = if self.has(Feature::MessageTtr) {
+            message.ttr
+        } else {
+            None
+        };
+        let ttr = match self.has(Feature::CurrentTimeout) {
             true => own_ttr
                 .or(imported.and_then(|import| import.timeout))
                 .unwrap_or(FOLLOWS_QUEUE),
@@ -282,7 +290,7 @@ impl Machine {
         let Some(managed) = self.managed(tube) else {
             return order.unwrap_or(job.0);
         };
-        let needs_number = match self.at_level_3() {
+        let needs_number = match self.has(Feature::ArrivalOrder) {
             true => managed.counters.last_order >= job.0,
             false => managed.config.policy.per_key.fair && self.message_group_of(job).is_none(),
         };

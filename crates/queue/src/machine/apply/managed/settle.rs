@@ -9,7 +9,7 @@ use trellis_types::{JobId, Seconds, limits};
 
 use super::{counters::metered_operations, fail::Failure};
 use crate::{
-    JobState, Outcome, TubeId,
+    Feature, JobState, Outcome, TubeId,
     machine::{
         Machine,
         state::{Job, PackedState},
@@ -36,7 +36,7 @@ impl Machine {
         let Some(tube) = self.queue_named(&command.tube) else {
             return ManagedReply::Refused(QueueError::NoQueue);
         };
-        let is_handle = command.receipt_handles && self.at_level_4();
+        let is_handle = command.receipt_handles && self.has(Feature::ReceiptHandles);
         let outcomes = command
             .items
             .iter()
@@ -65,7 +65,7 @@ impl Machine {
         }
         // If the message has moved to a dead-letter queue, the caller's permission covers only the attempts that were
         // made in `queue`.
-        if tube != queue && self.at_level_3() {
+        if tube != queue && self.has(Feature::DeadLetterOwnership) {
             let dead_letter = self
                 .attributes
                 .get(&id)

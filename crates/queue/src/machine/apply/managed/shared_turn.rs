@@ -5,7 +5,7 @@
 //! per-key limits.
 
 use crate::{
-    Key, TubeId,
+    Feature, Key, TubeId,
     machine::{
         Machine,
         state::{ReadyKey, UNKEYED},
@@ -20,7 +20,7 @@ impl Machine {
         let Some(managed) = self.managed(id) else {
             return;
         };
-        let shares_turn = self.at_level_3() && managed.config.policy.per_key.fair;
+        let shares_turn = self.has(Feature::SharedTurn) && managed.config.policy.per_key.fair;
         if shares_turn == managed.shares_turn {
             return;
         }
