@@ -7,6 +7,8 @@ pub mod history;
 mod item;
 mod leader;
 mod managed;
+#[cfg(test)]
+mod release_logs;
 mod resumable;
 mod routing;
 mod row;
