@@ -2,7 +2,7 @@
 //! answer queries alike.
 
 use proptest::prelude::*;
-use trellis_queue::{FEATURE_LEVEL, Machine};
+use trellis_queue::Machine;
 use trellis_types::{JobId, NodeId};
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 proptest! {
     #[test]
     fn the_machine_matches_the_reference_model(
-        level in prop_oneof![2 => 1..FEATURE_LEVEL, 3 => Just(FEATURE_LEVEL)],
+        level in random::level(),
         log in random::log(1..80),
     ) {
         let (mut machine, mut model) = (Machine::new(), ReferenceModel::new());

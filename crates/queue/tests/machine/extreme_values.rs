@@ -124,9 +124,11 @@ fn content() -> impl Strategy<Value = EntryContent> {
 proptest! {
     #[test]
     fn extreme_values_keep_the_invariants(
+        level in random::level(),
         script in vec((extreme_u64(), content()), 1..40),
     ) {
         let mut machine = Machine::new();
+        machine.apply(&random::raise_level(level));
         machine.apply(&random::open_incarnations());
         for (timestamp, mut content) in script {
             if let EntryContent::Batches(batches) = &mut content {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use trellis_queue::{
     Batch, BatchItem, BatchStatus, Command, CommandReply, CommandStatus, Entry, EntryContent,
-    Event, JobView, LeaderCommand, Machine, Outcome, ServerView, Setting, TubeView,
+    Event, FEATURE_LEVEL, JobView, LeaderCommand, Machine, Outcome, ServerView, Setting, TubeView,
     UndeliveredJobs,
 };
 use trellis_types::{
@@ -68,7 +68,12 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
+    /// Starts at the newest feature level, like a new cluster.
     pub(crate) fn new() -> Self {
+        Self::at_level(FEATURE_LEVEL)
+    }
+
+    pub(crate) fn at_level(level: u32) -> Self {
         let mut fixture = Self {
             machine: Machine::new(),
             now: Timestamp(0),
@@ -76,6 +81,7 @@ impl Fixture {
             deferred: Vec::new(),
             last_outcome: Outcome::default(),
         };
+        fixture.set(Setting::FeatureLevel(level));
         fixture.apply_leader_command(LeaderCommand::OpenIncarnation(incarnation(1, 1)));
         fixture.apply_leader_command(LeaderCommand::OpenIncarnation(incarnation(2, 1)));
         fixture

@@ -146,8 +146,7 @@ fn the_watch_list_limit_is_enforced() {
 /// The log may already contain entries that need the higher level.
 #[test]
 fn the_feature_level_is_never_lowered() {
-    let mut fixture = Fixture::new();
-    fixture.set(Setting::FeatureLevel(3));
+    let mut fixture = Fixture::at_level(3);
     fixture.set(Setting::FeatureLevel(2));
     assert_eq!(fixture.server().feature_level, 3);
     fixture.set(Setting::FeatureLevel(4));

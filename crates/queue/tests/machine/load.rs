@@ -8,7 +8,11 @@ use crate::fixture::{Fixture, incarnation, name, names};
 /// Returns a state with two incarnations, one of them suspended, jobs in all four states, blocked reserves and a paused
 /// tube.
 fn populated_fixture() -> Fixture {
-    let mut fixture = Fixture::new();
+    populated_at_level(trellis_queue::FEATURE_LEVEL)
+}
+
+fn populated_at_level(level: u32) -> Fixture {
+    let mut fixture = Fixture::at_level(level);
     let (alice, bob, carol) = (
         fixture.new_session(),
         fixture.new_session_on(incarnation(2, 1)),
@@ -180,7 +184,7 @@ fn the_digest_is_stable_across_versions() {
         "587ea0e10731b796"
     );
     assert_eq!(
-        format!("{:016x}", populated_fixture().machine.digest()),
+        format!("{:016x}", populated_at_level(0).machine.digest()),
         "b8f829fb6ab913a8"
     );
 }

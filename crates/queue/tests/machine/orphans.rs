@@ -1,14 +1,13 @@
 //! Tests of workers that outlive their node: orphaned reservations, takeovers and pauses.
 
-use trellis_queue::{Command, CommandReply, CommandStatus, FEATURE_LEVEL, LeaderCommand, Setting};
+use trellis_queue::{Command, CommandReply, CommandStatus, FEATURE_LEVEL, LeaderCommand};
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};
 
 use crate::fixture::{Fixture, incarnation, put};
 
 /// Returns a job with a TTR of 60 s, the worker on node 2 that has reserved it, and a client on node 1.
 fn reserved_elsewhere(level: u32) -> (Fixture, JobId, SessionId, SessionId) {
-    let mut fixture = Fixture::new();
-    fixture.set(Setting::FeatureLevel(level));
+    let mut fixture = Fixture::at_level(level);
     let (worker, client) = (
         fixture.new_session_on(incarnation(2, 1)),
         fixture.new_session(),

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
 use trellis_queue::{
-    Batch, BatchItem, Command, Entry, EntryContent, LeaderCommand, Machine, ReplacedCluster,
-    Setting, UndeliveredJobs,
+    Batch, BatchItem, Command, Entry, EntryContent, FEATURE_LEVEL, LeaderCommand, Machine,
+    ReplacedCluster, Setting, UndeliveredJobs,
 };
 use trellis_types::{
     ConnectionId, Epoch, GroupId, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId,
@@ -166,6 +166,11 @@ pub(crate) fn open_incarnations() -> Entry {
     }
 }
 
+/// Generates the level at which a log starts, which is usually the newest.
+pub(crate) fn level() -> impl Strategy<Value = u32> {
+    prop_oneof![2 => 0..FEATURE_LEVEL, 3 => Just(FEATURE_LEVEL)]
+}
+
 pub(crate) fn raise_level(level: u32) -> Entry {
     let command = LeaderCommand::Set(Setting::FeatureLevel(level));
     Entry {
@@ -313,7 +318,7 @@ fn leader_command() -> impl Strategy<Value = LeaderCommandTemplate> {
         1 => select(vec![8, 20, u64::MAX]).prop_map(Setting::JobBytesMax),
         1 => select(vec![1, 2, u64::MAX]).prop_map(Setting::TubesMax),
         1 => select(vec![1, u32::MAX]).prop_map(Setting::WatchNamesMax),
-        1 => (0..3_u32).prop_map(Setting::FeatureLevel),
+        1 => (0..=FEATURE_LEVEL).prop_map(Setting::FeatureLevel),
     ];
     prop_oneof![
         3 => (node(), open_offset).prop_map(|(node, offset)| LeaderCommandTemplate::Open(node, offset)),

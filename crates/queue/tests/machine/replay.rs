@@ -64,15 +64,18 @@ proptest! {
     /// P7: replicas at the same applied index have the same state, however they reached it.
     #[test]
     fn replicas_that_restart_stay_equal(
+        level in random::level(),
         log in random::log(1..60),
         restarts in vec(0..6_u32, 60),
     ) {
         let mut baseline = Machine::new();
         let mut restarting = Replica { machine: Machine::new(), stored: StoredState::default() };
         let mut builder = EntryBuilder::default();
-        let mut entries = vec![random::open_incarnations()];
-        baseline.apply(&entries[0]);
-        restarting.apply(&entries[0]);
+        let mut entries = vec![random::raise_level(level), random::open_incarnations()];
+        for entry in &entries {
+            baseline.apply(entry);
+            restarting.apply(entry);
+        }
         for (template, roll) in log.iter().zip(&restarts) {
             let entry = builder.build(template, &baseline);
             if *roll == 0 {
@@ -118,9 +121,10 @@ proptest! {
     /// P4: after a stream fails, a node may resend batches that were already applied. Each batch must still take effect
     /// only once.
     #[test]
-    fn a_resent_batch_changes_nothing(log in random::log(1..40)) {
+    fn a_resent_batch_changes_nothing(level in random::level(), log in random::log(1..40)) {
         let mut machine = Machine::new();
         let mut builder = EntryBuilder::default();
+        machine.apply(&random::raise_level(level));
         machine.apply(&random::open_incarnations());
         for template in &log {
             let entry = builder.build(template, &machine);

@@ -1,8 +1,8 @@
 //! Tests of the sessions that a proxy resumes on another node (ADR 0022).
 
 use trellis_queue::{
-    Command, CommandReply, CommandStatus, FEATURE_LEVEL, JobRow, JobState, Key, LeaderCommand,
-    NumberedCommand, Protocol, ResumeCommand, Row, Setting, UndeliveredJobs, WorkerInfo,
+    Command, CommandReply, CommandStatus, JobRow, JobState, Key, LeaderCommand, NumberedCommand,
+    Protocol, ResumeCommand, Row, UndeliveredJobs, WorkerInfo,
 };
 use trellis_types::{
     JobId, ResumeRefusal, ResumeRequest, SessionId, SessionKey, Timestamp, WriteNumber, limits,
@@ -15,7 +15,6 @@ const KEY: SessionKey = SessionKey([1, 2]);
 /// Returns a cluster with a session on node 2, which the tests leave, and one on node 1.
 fn setup() -> (Fixture, SessionId, SessionId) {
     let mut fixture = Fixture::new();
-    fixture.set(Setting::FeatureLevel(FEATURE_LEVEL));
     let (old, new) = (
         fixture.new_session_on(incarnation(2, 1)),
         fixture.new_session(),
@@ -514,8 +513,7 @@ fn a_full_table_refuses_only_what_would_enlarge_it() {
 
 #[test]
 fn nothing_is_numbered_below_level_4() {
-    let mut fixture = Fixture::new();
-    fixture.set(Setting::FeatureLevel(3));
+    let mut fixture = Fixture::at_level(3);
     let session = fixture.new_session();
     assert_eq!(
         fixture.request(session, numbered(1, mail())),

@@ -1,17 +1,9 @@
 //! Tests of reservations that no client received, because the client had disconnected or its node was unreachable.
 
-use trellis_queue::{
-    Command, CommandReply, Event, FEATURE_LEVEL, LeaderCommand, Setting, UndeliveredJobs,
-};
+use trellis_queue::{Command, CommandReply, Event, LeaderCommand, UndeliveredJobs};
 use trellis_types::{SessionId, Timestamp};
 
 use crate::fixture::{Fixture, incarnation};
-
-fn fixture_at_latest_level() -> Fixture {
-    let mut fixture = Fixture::new();
-    fixture.set(Setting::FeatureLevel(FEATURE_LEVEL));
-    fixture
-}
 
 impl Fixture {
     /// Closes the session, and marks its reservations from `from_sequence` on as undelivered.
@@ -34,7 +26,7 @@ impl Fixture {
 /// The client disconnects before the put is applied, but its session is closed in the log only afterwards.
 #[test]
 fn a_reservation_after_a_disconnect_is_not_counted() {
-    let mut fixture = fixture_at_latest_level();
+    let mut fixture = Fixture::new();
     let (alice, bob, carol) = (
         fixture.new_session(),
         fixture.new_session(),
@@ -59,7 +51,7 @@ fn a_reservation_after_a_disconnect_is_not_counted() {
 /// The client received the second job, but not the first.
 #[test]
 fn a_node_can_list_undelivered_jobs_by_id() {
-    let mut fixture = fixture_at_latest_level();
+    let mut fixture = Fixture::new();
     let (alice, bob) = (fixture.new_session(), fixture.new_session());
     let (first, second) = (fixture.put(alice, "mail"), fixture.put(alice, "mail"));
     assert_eq!(fixture.try_reserve(bob, &["mail"]), Some(first));
@@ -84,7 +76,7 @@ fn a_node_can_list_undelivered_jobs_by_id() {
 
 #[test]
 fn a_reservation_before_a_disconnect_is_counted() {
-    let mut fixture = fixture_at_latest_level();
+    let mut fixture = Fixture::new();
     let (alice, bob) = (fixture.new_session(), fixture.new_session());
     let job = fixture.put(alice, "mail");
     assert_eq!(fixture.try_reserve(bob, &["mail"]), Some(job));
@@ -96,7 +88,7 @@ fn a_reservation_before_a_disconnect_is_counted() {
 /// The node fails while its sessions are blocked, and they receive jobs until the leader suspends it.
 #[test]
 fn only_reservations_after_the_lease_expiry_are_revoked() {
-    let mut fixture = fixture_at_latest_level();
+    let mut fixture = Fixture::new();
     let (alice, carol, remote) = (
         fixture.new_session(),
         fixture.new_session(),
@@ -150,7 +142,7 @@ fn only_reservations_after_the_lease_expiry_are_revoked() {
 /// Entries that were written at an older feature level must keep their original effect.
 #[test]
 fn below_level_2_every_reservation_counts() {
-    let mut fixture = Fixture::new();
+    let mut fixture = Fixture::at_level(1);
     let (alice, bob) = (
         fixture.new_session(),
         fixture.new_session_on(incarnation(2, 1)),

@@ -1,7 +1,7 @@
 //! A property test that compares a node that crashes and replays its log with a state machine that never stops.
 
 use proptest::prelude::*;
-use trellis_queue::{Command, Machine};
+use trellis_queue::{Command, EntryContent, FEATURE_LEVEL, LeaderCommand, Machine, Setting};
 use trellis_types::{JobId, Priority, Seconds};
 
 use super::replica::*;
@@ -92,11 +92,17 @@ proptest! {
             options.state.blob_bytes_min = 200;
         });
         let mut reference = Machine::new();
-        let mut applied_entries = vec![open_incarnation()];
+        let mut first = open_incarnation();
+        first.content = EntryContent::Leader(vec![
+            LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL)),
+            LeaderCommand::OpenIncarnation(INCARNATION),
+        ]);
+        let mut applied_entries = vec![first];
         let mut bodies = Vec::new();
         reference.apply(&applied_entries[0]);
         let mut dirs = vec![dir];
-        let mut node = Replica::new(&dirs[0]);
+        let mut node = Replica::load(dirs[0].open());
+        node.apply(&applied_entries[0]);
         let mut pinned = Vec::new();
         for event in events {
             match event {

@@ -1,6 +1,6 @@
 //! Tests of the writes that a proxy numbers, and may repeat through another router.
 
-use trellis_queue::{Command, FEATURE_LEVEL, Protocol, ResumeCommand, Setting, WorkerInfo};
+use trellis_queue::{Command, Protocol, ResumeCommand, WorkerInfo};
 use trellis_types::{Priority, ResumeRequest, Seconds, SessionKey, WriteNumber};
 
 use super::*;
@@ -9,14 +9,6 @@ use crate::WriteTag;
 const KEY: SessionKey = SessionKey([1, 1]);
 
 impl ShardedFixture {
-    fn at_level_4() -> Self {
-        let mut fixture = Self::new();
-        for group in fixture.groups.values_mut() {
-            group.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL)));
-        }
-        fixture
-    }
-
     fn producer(&mut self, name: &str) -> usize {
         let client = self.connect();
         self.send(client, [Request::Use(tube(name))]);
@@ -93,7 +85,7 @@ fn a_write_is_repeated_only_if_no_other_group_can_have_executed_it() {
         ("away", false, [0, 0]),
         ("away", true, [0, 0]),
     ] {
-        let mut fixture = ShardedFixture::at_level_4();
+        let mut fixture = ShardedFixture::new();
         if has_moved {
             fixture.set_rules(&[]);
         }
@@ -106,7 +98,7 @@ fn a_write_is_repeated_only_if_no_other_group_can_have_executed_it() {
 
 #[test]
 fn drain_mode_does_not_deny_a_put_that_another_group_may_have_stored() {
-    let mut fixture = ShardedFixture::at_level_4();
+    let mut fixture = ShardedFixture::new();
     let client = fixture.producer("away");
     fixture.clients[client].router.draining = true;
     let replies = fixture.first_put_replies(client, true);
@@ -116,7 +108,7 @@ fn drain_mode_does_not_deny_a_put_that_another_group_may_have_stored() {
 #[test]
 fn a_delayed_write_does_not_follow_its_tube_to_another_group_after_a_resume() {
     for is_resumed in [false, true] {
-        let mut fixture = ShardedFixture::at_level_4();
+        let mut fixture = ShardedFixture::new();
         let (old, new) = (fixture.producer("mail"), fixture.producer("mail"));
         if is_resumed {
             fixture.resume(new);

@@ -65,6 +65,7 @@ impl SessionState {
             self.input_ended,
             self.cancel_pending,
             self.is_replicated,
+            self.identified,
         )
             .hash(hash);
         (

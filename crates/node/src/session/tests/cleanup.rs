@@ -3,25 +3,9 @@
 use trellis_queue::Setting;
 
 use super::*;
-use crate::session::{
-    DeliveryLease,
-    tube_refs::{IDLE_REFS_MAX, IDLE_TIMEOUT},
-};
+use crate::session::tube_refs::{IDLE_REFS_MAX, IDLE_TIMEOUT};
 
 const IDLE_TIMEOUT_MS: u64 = IDLE_TIMEOUT.as_millis() as u64;
-
-fn at_level_4() -> SessionFixture {
-    let mut fixture = SessionFixture::new();
-    fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(4)));
-    let lease = DeliveryLease {
-        term: 1,
-        expiry: Timestamp(u64::MAX),
-    };
-    fixture
-        .table
-        .extend_delivery_lease(SessionFixture::incarnation(1), lease, fixture.now);
-    fixture
-}
 
 impl SessionFixture {
     fn has_tube(&self, name: &str) -> bool {
@@ -51,7 +35,7 @@ impl SessionFixture {
 
 #[test]
 fn a_tube_that_was_used_recently_is_used_again_without_a_command() {
-    let mut fixture = at_level_4();
+    let mut fixture = SessionFixture::new();
     fixture.visit([Request::Use(tube("mail"))]);
     let logged = fixture.logged_commands;
     for _ in 0..5 {
@@ -68,7 +52,7 @@ fn a_tube_that_was_used_recently_is_used_again_without_a_command() {
 
 #[test]
 fn an_idle_reference_is_cleared_after_its_timeout() {
-    let mut fixture = at_level_4();
+    let mut fixture = SessionFixture::new();
     fixture.visit([Request::Use(tube("mail"))]);
     fixture.wait(IDLE_TIMEOUT_MS - 1);
     assert!(fixture.has_tube("mail"));
@@ -79,15 +63,14 @@ fn an_idle_reference_is_cleared_after_its_timeout() {
 
 #[test]
 fn below_level_4_a_reference_is_cleared_at_once() {
-    let mut fixture = SessionFixture::new();
-    fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(3)));
+    let mut fixture = SessionFixture::at_level(3);
     fixture.visit([Request::Use(tube("mail"))]);
     assert!(!fixture.has_tube("mail"));
 }
 
 #[test]
 fn a_paused_tube_ends_with_its_last_user() {
-    let mut fixture = at_level_4();
+    let mut fixture = SessionFixture::new();
     let ann = fixture.connect();
     fixture.send(&ann, [Request::Use(tube("mail"))]);
     fixture.commit_all();
@@ -102,7 +85,7 @@ fn a_paused_tube_ends_with_its_last_user() {
 
 #[test]
 fn idle_references_never_make_a_new_tube_exceed_the_limit() {
-    let mut fixture = at_level_4();
+    let mut fixture = SessionFixture::new();
     fixture.apply_leader_command(LeaderCommand::Set(Setting::TubesMax(32)));
     let names = (0..100).map(|nth| format!("tube-{nth}"));
     let ann = fixture.connect();
@@ -114,7 +97,7 @@ fn idle_references_never_make_a_new_tube_exceed_the_limit() {
 
 #[test]
 fn the_number_of_idle_references_is_bounded() {
-    let mut fixture = at_level_4();
+    let mut fixture = SessionFixture::new();
     for nth in 0..IDLE_REFS_MAX + 10 {
         fixture.visit([Request::Use(tube(&format!("tube-{nth}")))]);
     }
@@ -123,7 +106,7 @@ fn the_number_of_idle_references_is_bounded() {
 
 #[test]
 fn a_shutdown_clears_the_idle_references() {
-    let mut fixture = at_level_4();
+    let mut fixture = SessionFixture::new();
     fixture.visit([Request::Use(tube("mail"))]);
     fixture.table.begin_shutdown(fixture.now);
     fixture.commit_all();
@@ -132,7 +115,7 @@ fn a_shutdown_clears_the_idle_references() {
 
 #[test]
 fn the_close_of_a_session_without_jobs_joins_the_next_batch() {
-    let mut fixture = at_level_4();
+    let mut fixture = SessionFixture::new();
     let (ann, bob) = (fixture.connect(), fixture.connect());
     fixture.send(&ann, [put("x"), RESERVE]);
     fixture.commit_all();
@@ -151,7 +134,7 @@ fn the_close_of_a_session_without_jobs_joins_the_next_batch() {
 
 #[test]
 fn a_deferred_close_is_submitted_after_the_timeout() {
-    let mut fixture = at_level_4();
+    let mut fixture = SessionFixture::new();
     fixture.visit([put("x"), RESERVE, Request::Delete(JobId(1))]);
     let logged = fixture.logged_commands;
     fixture.wait(IDLE_TIMEOUT_MS - 1);
@@ -162,7 +145,7 @@ fn a_deferred_close_is_submitted_after_the_timeout() {
 
 #[test]
 fn a_close_with_a_job_or_a_blocked_reserve_is_submitted_at_once() {
-    let mut fixture = at_level_4();
+    let mut fixture = SessionFixture::new();
     fixture.visit([RESERVE]);
     assert_eq!(
         fixture.visit([put("x"), RESERVE]),

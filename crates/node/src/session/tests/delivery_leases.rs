@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trellis_queue::{
-    Command, FEATURE_LEVEL, LeaderCommand, Setting,
+    Command, FEATURE_LEVEL, LeaderCommand,
     managed::{Policy, PullCommand, SetQueue},
 };
 use trellis_types::{JobId, Seconds, Timestamp, TubeName};
@@ -12,13 +12,6 @@ use super::{COMMIT_TIMEOUT, Client, POLL, RESERVE, SessionFixture, put};
 use crate::{SessionRequest, session::DeliveryLease};
 
 impl SessionFixture {
-    /// Creates a node at the newest feature level. It has no delivery lease yet.
-    fn with_delivery_leases() -> Self {
-        let mut fixture = Self::new();
-        fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL)));
-        fixture
-    }
-
     /// Extends the node's delivery lease to 750 ms from now, as a ping would.
     fn renew_lease(&mut self) {
         let lease = DeliveryLease {
@@ -48,7 +41,7 @@ impl SessionFixture {
 
 #[test]
 fn a_reservation_is_withheld_until_the_delivery_lease_covers_it() {
-    let mut fixture = SessionFixture::with_delivery_leases();
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
     let (ann, bob) = (fixture.connect(), fixture.connect());
     fixture.renew_lease();
     fixture.send(&ann, [RESERVE]);
@@ -71,7 +64,7 @@ fn a_reservation_is_withheld_until_the_delivery_lease_covers_it() {
 
 #[test]
 fn a_revoked_reserve_is_resubmitted_with_its_remaining_timeout() {
-    let mut fixture = SessionFixture::with_delivery_leases();
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
     let (ann, bob) = (fixture.connect(), fixture.connect());
     let reserve_with_timeout = |seconds| Request::ReserveWithTimeout(Seconds(seconds));
     fixture.renew_lease();
@@ -100,7 +93,7 @@ fn a_revoked_reserve_is_resubmitted_with_its_remaining_timeout() {
 /// The commands after the reserve may have run, so the reserve cannot be repeated in order.
 #[test]
 fn revoking_a_pipelined_reserve_closes_the_session() {
-    let mut fixture = SessionFixture::with_delivery_leases();
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
     let ann = fixture.connect();
     fixture.send(&ann, [put("x"), POLL, put("y")]);
     fixture.commit_all();
@@ -116,7 +109,7 @@ fn revoking_a_pipelined_reserve_closes_the_session() {
 
 #[test]
 fn a_job_assigned_to_a_disconnected_worker_uses_no_attempt() {
-    let mut fixture = SessionFixture::with_delivery_leases();
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
     fixture.renew_lease();
     let endings: [fn(&mut SessionFixture, &Client); 2] =
         [SessionFixture::disconnect, SessionFixture::half_close];
@@ -141,7 +134,7 @@ fn a_job_assigned_to_a_disconnected_worker_uses_no_attempt() {
 /// A client that polls any node after the connection has closed must find the released jobs.
 #[test]
 fn quit_closes_the_connection_after_its_jobs_are_released() {
-    let mut fixture = SessionFixture::with_delivery_leases();
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
     fixture.renew_lease();
     let (ann, bob) = (fixture.connect(), fixture.connect());
     fixture.send(&ann, [put("x"), POLL]);
@@ -164,7 +157,7 @@ fn quit_closes_the_connection_after_its_jobs_are_released() {
 
 #[test]
 fn quit_waits_no_longer_than_the_commit_timeout() {
-    let mut fixture = SessionFixture::with_delivery_leases();
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
     fixture.renew_lease();
     let ann = fixture.connect();
     fixture.send(&ann, [put("x"), POLL]);
@@ -178,7 +171,7 @@ fn quit_waits_no_longer_than_the_commit_timeout() {
 /// Webhooks and WebSocket workers receive messages through pulls like this one.
 #[test]
 fn pulled_messages_are_withheld_and_revoked_like_jobs() {
-    let mut fixture = SessionFixture::with_delivery_leases();
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
     let (ann, bob) = (fixture.connect(), fixture.connect());
     let set = SetQueue {
         tube: TubeName::default_tube(),
@@ -238,7 +231,7 @@ fn pulled_messages_are_withheld_and_revoked_like_jobs() {
 
 /// Creates a queue with one message, and a pull that the leader has received but not committed.
 fn pull_in_flight(lease: bool) -> (SessionFixture, Client) {
-    let mut fixture = SessionFixture::with_delivery_leases();
+    let mut fixture = SessionFixture::without_lease(FEATURE_LEVEL);
     let client = fixture.connect();
     let queue = Command::SetQueue(Box::new(SetQueue {
         tube: TubeName::default_tube(),

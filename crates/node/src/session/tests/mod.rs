@@ -18,7 +18,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use trellis_consensus::{BodyStore, PinnedBody};
-use trellis_queue::{Entry, EntryContent, LeaderCommand, Machine};
+use trellis_queue::{Entry, EntryContent, FEATURE_LEVEL, LeaderCommand, Machine, Setting};
 use trellis_rpc::codec::decode_batch;
 use trellis_types::{
     ConnectionId, Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp,
@@ -26,7 +26,7 @@ use trellis_types::{
 };
 use trellis_wire::beanstalk::{ProtocolError, Request};
 
-use super::{AppliedEntry, PendingRead, ReadQuery, SessionKind, SessionTable};
+use super::{AppliedEntry, DeliveryLease, PendingRead, ReadQuery, SessionKind, SessionTable};
 use crate::{
     CloseReason, ReplySink, SessionReply, SessionRequest, budget::Budget, reply_queue::ReplyQueue,
 };
@@ -113,8 +113,19 @@ pub(super) const RESERVE: Request = Request::Reserve;
 pub(super) const POLL: Request = Request::ReserveWithTimeout(Seconds(0));
 
 impl SessionFixture {
-    /// Creates node 1 with an open incarnation.
+    /// Creates node 1 at the newest feature level, with an open incarnation and a delivery lease
+    /// that never ends.
     pub(crate) fn new() -> Self {
+        Self::at_level(FEATURE_LEVEL)
+    }
+
+    pub(super) fn at_level(level: u32) -> Self {
+        let mut fixture = Self::without_lease(level);
+        fixture.grant_endless_lease(1);
+        fixture
+    }
+
+    pub(super) fn without_lease(level: u32) -> Self {
         let mut fixture = Self {
             table: SessionTable::new(Arc::new(Budget::default()), COMMIT_TIMEOUT, 100),
             machine: Machine::new(),
@@ -125,8 +136,19 @@ impl SessionFixture {
             logged_commands: 0,
             reads: Vec::new(),
         };
-        fixture.open_incarnation(1);
+        fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(level)));
+        fixture.table.begin_opening(Self::incarnation(1));
+        fixture.apply_leader_command(LeaderCommand::OpenIncarnation(Self::incarnation(1)));
         fixture
+    }
+
+    fn grant_endless_lease(&mut self, epoch: u64) {
+        let lease = DeliveryLease {
+            term: 1,
+            expiry: Timestamp(u64::MAX),
+        };
+        self.table
+            .extend_delivery_lease(Self::incarnation(epoch), lease, self.now);
     }
 
     pub(super) fn incarnation(epoch: u64) -> IncarnationId {
@@ -140,6 +162,7 @@ impl SessionFixture {
     pub(super) fn open_incarnation(&mut self, epoch: u64) {
         self.table.begin_opening(Self::incarnation(epoch));
         self.apply_leader_command(LeaderCommand::OpenIncarnation(Self::incarnation(epoch)));
+        self.grant_endless_lease(epoch);
     }
 
     pub(crate) fn apply_leader_command(&mut self, command: LeaderCommand) {

@@ -56,6 +56,10 @@ fn later_commands_are_skipped_even_if_the_wait_ends_in_the_same_batch() {
 fn a_session_uses_no_later_batch_while_its_reserve_may_block() {
     let mut fixture = SessionFixture::new();
     let ann = fixture.connect();
+    // Identify the worker first. With two commands in flight, a single put would wait anyway.
+    fixture.send(&ann, [Request::ReserveJob(JobId(1))]);
+    fixture.commit_all();
+    ann.take_replies();
     fixture.send(&ann, [RESERVE]);
     fixture.send_batches();
     fixture.send(&ann, [put("x")]);
@@ -88,8 +92,9 @@ fn skipped_reserves_on_an_empty_tube_are_resubmitted_only_once() {
         fixture.commit_all();
     }
     assert_eq!(ann.take_replies().len(), 100);
-    // The log has 100 puts, the 100 reserves of the first batch, and one more copy of each of the 99 skipped reserves.
-    assert_eq!(fixture.logged_commands, 100 + 100 + 99);
+    // The log has the worker's identity, 100 puts, the 100 reserves of the first batch, and one
+    // more copy of each of the 99 skipped reserves.
+    assert_eq!(fixture.logged_commands, 1 + 100 + 100 + 99);
 }
 
 #[test]

@@ -136,9 +136,9 @@ struct TrackedClient {
 }
 
 impl RandomRun {
-    fn new() -> Self {
+    fn at_level(level: u32) -> Self {
         Self {
-            fixture: SessionFixture::new(),
+            fixture: SessionFixture::at_level(level),
             clients: Vec::new(),
             epoch: 1,
             next_tag: 1,
@@ -341,14 +341,6 @@ impl RandomRun {
             waiting,
             "the table and the state machine have the same number of blocked reserves"
         );
-        for name in ["a", "b"] {
-            let (using, watching) = table.tube_ref_counts(&tube(name));
-            assert_eq!(
-                machine.has_reference(SessionFixture::incarnation(self.epoch), &tube(name)),
-                using + watching > 0,
-                "references of {name}"
-            );
-        }
         for job in 1..=machine.server().total_jobs {
             if let Some(view) = machine.job(JobId(job), Timestamp(0))
                 && let Some(holder) = view.holder
@@ -360,6 +352,19 @@ impl RandomRun {
             }
         }
         assert_eq!(table.outbound.batches.budget_bytes(), 0);
+
+        // A node keeps idle references for a time.
+        self.fixture.table.submit_all_cleanup();
+        self.fixture.commit_all();
+        let (table, machine) = (&self.fixture.table, &self.fixture.machine);
+        for name in ["a", "b"] {
+            let (using, watching) = table.tube_ref_counts(&tube(name));
+            assert_eq!(
+                machine.has_reference(SessionFixture::incarnation(self.epoch), &tube(name)),
+                using + watching > 0,
+                "references of {name}"
+            );
+        }
     }
 }
 
@@ -370,8 +375,11 @@ proptest! {
     })]
 
     #[test]
-    fn every_request_is_eventually_answered_or_blocked(steps in proptest::collection::vec(any_step(), 1..80)) {
-        let mut run = RandomRun::new();
+    fn every_request_is_eventually_answered_or_blocked(
+        level in prop_oneof![1 => 1..FEATURE_LEVEL, 3 => Just(FEATURE_LEVEL)],
+        steps in proptest::collection::vec(any_step(), 1..80),
+    ) {
+        let mut run = RandomRun::at_level(level);
         for step in steps {
             run.execute(step);
         }

@@ -450,8 +450,9 @@ fn a_wait_aborted_by_shutdown_does_not_report_a_timeout() {
     fixture.send(&bob, [put("x"), Request::Reserve, Request::Reserve]);
     fixture.table.begin_shutdown(fixture.now);
     fixture.commit_all();
-    assert_eq!(ann.take_replies(), ["reserved 1", "closed: Drained"]);
+    assert_eq!(ann.take_replies(), ["closed: Drained"]);
     assert_eq!(bob.take_replies(), ["inserted 1", "closed: Drained"]);
+    assert_eq!(fixture.machine.server().ready, 1, "neither keeps the job");
     assert_eq!(fixture.table.outstanding(), (0, 0));
 }
 

@@ -75,9 +75,11 @@ fn a_tube_exists_while_a_session_uses_or_watches_it() {
     fixture.send(&bob, [Request::Watch(tube("mail"))]);
     fixture.commit_all();
     fixture.send(&ann, [Request::Use(tube("default"))]);
+    fixture.table.submit_all_cleanup();
     fixture.commit_all();
     assert_eq!(fixture.machine.tubes().count(), 2, "Bob watches it");
     fixture.disconnect(&bob);
+    fixture.table.submit_all_cleanup();
     fixture.commit_all();
     assert_eq!(fixture.machine.tubes().count(), 1);
     assert!(
@@ -94,6 +96,7 @@ fn a_reference_is_set_again_while_its_removal_is_in_flight() {
     fixture.send(&ann, [Request::Use(tube("mail"))]);
     fixture.commit_all();
     fixture.send(&ann, [Request::Use(tube("default"))]);
+    fixture.table.submit_all_cleanup();
     fixture.send_batches();
     fixture.send(&bob, [Request::Use(tube("mail"))]);
     assert_eq!(

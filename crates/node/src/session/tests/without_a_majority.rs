@@ -137,6 +137,8 @@ fn a_use_or_watch_that_times_out_changes_nothing() {
     );
     let view = fixture.machine.tube(&tube("default"), Timestamp(0));
     assert_eq!(view.map(|view| view.ready), Some(1));
+    fixture.table.submit_all_cleanup();
+    fixture.commit_all();
     assert_eq!(
         fixture.machine.tubes().count(),
         1,

@@ -40,8 +40,7 @@ fn setup() -> (Fixture, SessionId) {
 }
 
 fn setup_at_level(level: u32) -> (Fixture, SessionId) {
-    let mut fixture = Fixture::new();
-    fixture.set(Setting::FeatureLevel(level));
+    let mut fixture = Fixture::at_level(level);
     let client = fixture.new_session();
     (fixture, client)
 }
