@@ -31,6 +31,10 @@ impl ErrorReplies {
     }
 
     /// Counts a reply if it is an error.
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants
+    )]
     pub(crate) fn record(&self, reply: &SessionReply) {
         let index = match reply {
             SessionReply::Invalid(ProtocolError::BadFormat) => 0,
@@ -42,7 +46,28 @@ impl ErrorReplies {
             SessionReply::OutOfMemory | SessionReply::Invalid(ProtocolError::OutOfMemory) => 6,
             SessionReply::InternalError => 7,
             SessionReply::Draining | SessionReply::WrongGroup => 8,
-            _ => return,
+            SessionReply::Inserted(_)
+            | SessionReply::Using(_)
+            | SessionReply::Watching(_)
+            | SessionReply::Reserved { .. }
+            | SessionReply::Found { .. }
+            | SessionReply::DeadlineSoon
+            | SessionReply::TimedOut
+            | SessionReply::Deleted
+            | SessionReply::Released
+            | SessionReply::Buried
+            | SessionReply::Touched
+            | SessionReply::Kicked(_)
+            | SessionReply::KickedJob
+            | SessionReply::Paused
+            | SessionReply::JobStats(_)
+            | SessionReply::TubeStats(_)
+            | SessionReply::ServerStats(_)
+            | SessionReply::Tubes(_)
+            | SessionReply::Managed(_)
+            | SessionReply::Pulled(_)
+            | SessionReply::Resumed(_)
+            | SessionReply::NotResumed(_) => return,
         };
         self.0[index].fetch_add(1, Ordering::Relaxed);
     }

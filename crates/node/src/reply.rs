@@ -78,6 +78,70 @@ pub enum SessionReply {
     NotResumed(ResumeRefusal),
 }
 
+/// What sessions, routers and links need to know about a reply.
+#[derive(Default)]
+pub(crate) struct ReplyProperties<'a> {
+    /// The body of a beanstalkd reply.
+    pub(crate) body: Option<&'a PinnedBody>,
+    /// The job that it hands to a beanstalkd client.
+    pub(crate) reserved: Option<JobId>,
+    /// The messages that it hands to a worker.
+    pub(crate) pulled: &'a [DeliveredMessage],
+    /// A group that does not own the request's tube would give such a reply too.
+    pub(crate) may_report_empty: bool,
+}
+
+impl SessionReply {
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants
+    )]
+    pub(crate) fn properties(&self) -> ReplyProperties<'_> {
+        let plain = ReplyProperties::default();
+        match self {
+            Self::Reserved { job, body } => ReplyProperties {
+                body: Some(body),
+                reserved: Some(*job),
+                ..plain
+            },
+            Self::Found { body, .. } => ReplyProperties {
+                body: Some(body),
+                ..plain
+            },
+            Self::Pulled(pulled) => ReplyProperties { pulled, ..plain },
+            Self::NotFound | Self::TimedOut | Self::Kicked(0) | Self::TubeStats(_) => {
+                ReplyProperties {
+                    may_report_empty: true,
+                    ..plain
+                }
+            }
+            Self::Kicked(1..)
+            | Self::Inserted(_)
+            | Self::Using(_)
+            | Self::Watching(_)
+            | Self::NotIgnored
+            | Self::DeadlineSoon
+            | Self::Deleted
+            | Self::Released
+            | Self::Buried
+            | Self::Touched
+            | Self::KickedJob
+            | Self::Paused
+            | Self::OutOfMemory
+            | Self::InternalError
+            | Self::Draining
+            | Self::WrongGroup
+            | Self::JobStats(_)
+            | Self::ServerStats(_)
+            | Self::Tubes(_)
+            | Self::Managed(_)
+            | Self::Invalid(_)
+            | Self::Resumed(_)
+            | Self::NotResumed(_) => plain,
+        }
+    }
+}
+
 /// What a session has received from the one that it resumes.
 #[derive(Debug)]
 pub struct ResumedSession {

@@ -76,7 +76,79 @@ pub(crate) struct RequestStats {
     pub(crate) marks_worker: bool,
 }
 
+/// How routers and draining nodes treat a beanstalkd command. All are false for other requests.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RequestProperties {
+    /// It can be retried even if it may have been executed: it is read-only, or its effect ends
+    /// with the session.
+    pub(crate) is_retryable: bool,
+    /// Its reply may report a tube as empty or missing.
+    pub(crate) inspects_tube: bool,
+    /// It is a write that goes to the group that owns its tube.
+    pub(crate) writes_tube: bool,
+    /// It reserves the next job of the watched tubes.
+    pub(crate) is_reserve: bool,
+    /// It may give the session the reservation of the job that it names.
+    pub(crate) may_take_over: bool,
+}
+
 impl SessionRequest {
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants
+    )]
+    pub(crate) fn properties(&self) -> RequestProperties {
+        let plain = RequestProperties::default();
+        let Some(request) = self.as_beanstalk() else {
+            return plain;
+        };
+        match request {
+            Request::Put { .. } => RequestProperties {
+                writes_tube: true,
+                ..plain
+            },
+            Request::Kick { .. } | Request::PauseTube { .. } => RequestProperties {
+                writes_tube: true,
+                inspects_tube: true,
+                ..plain
+            },
+            Request::Reserve | Request::ReserveWithTimeout(_) => RequestProperties {
+                is_retryable: true,
+                inspects_tube: true,
+                is_reserve: true,
+                ..plain
+            },
+            Request::ReserveJob(_) | Request::Touch(_) => RequestProperties {
+                may_take_over: true,
+                ..plain
+            },
+            Request::PeekReady
+            | Request::PeekDelayed
+            | Request::PeekBuried
+            | Request::StatsTube(_) => RequestProperties {
+                is_retryable: true,
+                inspects_tube: true,
+                ..plain
+            },
+            Request::Peek(_) | Request::StatsJob(_) | Request::Stats | Request::ListTubes => {
+                RequestProperties {
+                    is_retryable: true,
+                    ..plain
+                }
+            }
+            Request::Use(_)
+            | Request::Watch(_)
+            | Request::Ignore(_)
+            | Request::Delete(_)
+            | Request::Release { .. }
+            | Request::Bury { .. }
+            | Request::KickJob(_)
+            | Request::ListTubesWatched
+            | Request::ListTubeUsed
+            | Request::Quit => plain,
+        }
+    }
+
     /// Separates a numbered request into its tag and the request itself.
     pub(crate) fn untag(self) -> (Option<Box<WriteTag>>, Self) {
         match self {
@@ -129,7 +201,7 @@ impl SessionRequest {
                     OVERHEAD_BYTES + value + replace.send.as_ref().map_or(0, send_bytes)
                 }
                 Command::SetQueue(set) => 4 * OVERHEAD_BYTES + set.annotations.len(),
-                other => OVERHEAD_BYTES + 32 * other.weight(),
+                other => OVERHEAD_BYTES + 32 * other.properties().weight,
             },
             _ => OVERHEAD_BYTES,
         }

@@ -141,6 +141,10 @@ pub enum Command {
     Undecodable,
 }
 
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 impl Command {
     /// Returns the feature level that the command requires. It must not enter the log before the state machine has
     /// reached that level.
@@ -185,31 +189,98 @@ impl Command {
         }
     }
 
-    /// Returns the number of messages that the command may affect, and at least 1. Limits that count commands in order
-    /// to bound the work of `apply` use this weight.
-    pub fn weight(&self) -> usize {
+    /// Returns how batches, sessions and `apply` treat the command.
+    #[inline]
+    pub fn properties(&self) -> CommandProperties {
+        let plain = CommandProperties {
+            weight: 1,
+            ..CommandProperties::default()
+        };
+        let write = CommandProperties {
+            is_write: true,
+            ..plain
+        };
+        let weighing = |messages: usize| CommandProperties {
+            weight: messages.max(1),
+            ..plain
+        };
         match self {
-            Self::Send(send) => send.messages.len().max(1),
-            Self::Settle(settle) => settle.items.len().max(1),
-            Self::Bulk(bulk) => bulk.jobs.len().max(1),
-            Self::Pull(pull) => usize::try_from(pull.messages_max)
-                .unwrap_or(usize::MAX)
-                .max(1),
-            _ => 1,
-        }
-    }
-
-    /// Returns the command's job if [`Self::Claim`] can wrap the command.
-    pub fn claimed_job(&self) -> Option<JobId> {
-        match self {
-            Self::ReserveJob { job }
-            | Self::Delete { job }
+            Self::Put { .. }
+            | Self::Kick { .. }
+            | Self::KickChunk { .. }
+            | Self::KickJob { .. }
+            | Self::PauseTube { .. } => write,
+            Self::Reserve { timeout, .. } => CommandProperties {
+                is_reserve: true,
+                takes_jobs: true,
+                may_block: *timeout != Some(Seconds(0)),
+                ..write
+            },
+            Self::ReserveJob { job } => CommandProperties {
+                is_reserve: true,
+                claimed_job: Some(*job),
+                ..write
+            },
+            Self::Delete { job }
             | Self::Release { job, .. }
             | Self::Bury { job, .. }
-            | Self::Touch { job } => Some(*job),
-            _ => None,
+            | Self::Touch { job } => CommandProperties {
+                claimed_job: Some(*job),
+                ..write
+            },
+            Self::Claim(command) => {
+                let inner = command.properties();
+                CommandProperties {
+                    is_write: inner.claimed_job.is_some(),
+                    is_reserve: inner.is_reserve,
+                    ..plain
+                }
+            }
+            Self::CancelReserve | Self::CloseSession { .. } | Self::TubeRef { .. } => {
+                CommandProperties {
+                    is_never_skipped: true,
+                    ..plain
+                }
+            }
+            Self::Send(send) => weighing(send.messages.len()),
+            Self::Settle(settle) => weighing(settle.items.len()),
+            Self::Bulk(bulk) => weighing(bulk.jobs.len()),
+            Self::Pull(pull) => CommandProperties {
+                takes_jobs: !pull.lease,
+                may_block: pull.wait != Some(Seconds(0)),
+                ..weighing(usize::try_from(pull.messages_max).unwrap_or(usize::MAX))
+            },
+            Self::KeepPause(_)
+            | Self::SetQueue(_)
+            | Self::DropQueue(_)
+            | Self::ReplaceDocument(_)
+            | Self::Identify(_)
+            | Self::Numbered(_)
+            | Self::Resume(_)
+            | Self::Undecodable => plain,
         }
     }
+}
+
+/// See [`Command::properties`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CommandProperties {
+    /// The number of messages that the command may affect, and at least 1. Limits that count
+    /// commands in order to bound the work of `apply` use this weight.
+    pub weight: usize,
+    /// The command's job, if [`Command::Claim`] can wrap the command.
+    pub claimed_job: Option<JobId>,
+    /// It is a beanstalkd write, which [`Command::Numbered`] can wrap.
+    pub is_write: bool,
+    /// It is a `reserve` or `reserve-job`.
+    pub is_reserve: bool,
+    /// It reserves the next jobs for its session. A pull with a message lease does not, because
+    /// that lease outlives the node.
+    pub takes_jobs: bool,
+    /// It waits if there is no job.
+    pub may_block: bool,
+    /// It is executed even while its session is blocked.
+    pub is_never_skipped: bool,
 }
 
 /// A write of a resumable session.

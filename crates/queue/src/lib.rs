@@ -32,7 +32,8 @@ mod worker;
 
 pub use change::{Change, Key};
 pub use command::{
-    Command, LeaderCommand, NumberedCommand, ResumeCommand, Setting, UndeliveredJobs,
+    Command, CommandProperties, LeaderCommand, NumberedCommand, ResumeCommand, Setting,
+    UndeliveredJobs,
 };
 pub use entry::{Batch, BatchItem, Entry, EntryContent};
 pub use id::TubeId;

@@ -220,6 +220,10 @@ pub struct Resumed {
 
 impl WriteReply {
     /// Returns `None` for a reply that is not recorded, because its command had no effect and will be repeated.
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants
+    )]
     pub(crate) fn recorded(reply: &CommandReply) -> Option<Self> {
         Some(match reply {
             CommandReply::Inserted(job) => Self::Inserted(*job),
@@ -236,7 +240,18 @@ impl WriteReply {
             // The node replies `NOT_FOUND` before it submits a later write, unless it repeats the claim.
             CommandReply::NotFound | CommandReply::ReservedBy(_) => Self::NotFound,
             CommandReply::OutOfMemory => Self::OutOfMemory,
-            _ => return None,
+            CommandReply::Reserved { .. }
+            | CommandReply::DeadlineSoon
+            | CommandReply::TimedOut
+            | CommandReply::Kicked(0)
+            | CommandReply::KickedChunk { count: 0, .. }
+            | CommandReply::WrongGroup
+            | CommandReply::TubeRefUpdated
+            | CommandReply::Managed(_)
+            | CommandReply::Resumed(_)
+            | CommandReply::NotResumed(_)
+            | CommandReply::Fenced
+            | CommandReply::Undecodable => return None,
         })
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use trellis_types::ConnectionId;
 
-use super::{GroupRequest, RouteState, Router, RouterAction, is_reserve};
+use super::{GroupRequest, RouteState, Router, RouterAction};
 use crate::{
     CloseReason, SessionReply, SessionRequest,
     drain_policy::{ClientDrain, ConnectionActivity, DrainAction},
@@ -77,7 +77,7 @@ impl Router {
     fn end_blocked_reserves(&mut self) {
         for slot in &self.slots {
             if let RouteState::Sent(group) = slot.state
-                && is_reserve(&slot.request)
+                && slot.request.properties().is_reserve
             {
                 self.actions
                     .push(RouterAction::Control(group, GroupRequest::EndWait));
@@ -98,7 +98,7 @@ impl Router {
         let is_refused = self.quiet_since.is_some()
             && !self.has_hung_up
             && matches!(slot.state, RouteState::Done(SessionReply::TimedOut))
-            && is_reserve(&slot.request);
+            && slot.request.properties().is_reserve;
         is_refused.then_some(&slot.request)
     }
 }

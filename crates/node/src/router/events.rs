@@ -10,8 +10,7 @@ use trellis_wire::beanstalk::Request;
 
 use super::{
     ExpectedReply, GroupEvent, GroupSessionEnd, REFERENCE_TIMEOUT, RETRY_DELAY, RouteState, Router,
-    RouterAction,
-    plan::{is_retryable, reports_empty_tube},
+    RouterAction, plan::reports_empty_tube,
 };
 use crate::{CloseReason, SessionReply, SessionRequest, request::RequestStats};
 
@@ -230,7 +229,7 @@ impl Router {
                 let slot = self
                     .slot_index(*number)
                     .and_then(|index| self.slots.get(index));
-                slot.is_some_and(|slot| !is_retryable(&slot.request))
+                slot.is_some_and(|slot| !slot.request.properties().is_retryable)
             }
             _ => false,
         };

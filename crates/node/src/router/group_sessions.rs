@@ -14,7 +14,7 @@ use trellis_queue::RoutingTable;
 use trellis_types::{GroupId, JobId, TubeName};
 use trellis_wire::beanstalk::Request;
 
-use super::{ExpectedReply, GroupRequest, RouteState, Router, RouterAction, is_reserve};
+use super::{ExpectedReply, GroupRequest, RouteState, Router, RouterAction};
 use crate::{SessionReply, SessionRequest, TubeRefChange};
 
 impl Router {
@@ -45,7 +45,7 @@ impl Router {
             match &mut slot.state {
                 RouteState::Queued(not_before) => *not_before = None,
                 RouteState::Sent(group)
-                    if is_reserve(&slot.request)
+                    if slot.request.properties().is_reserve
                         && !groups.iter().eq([&*group])
                         && !slot.rerouted =>
                 {

@@ -302,7 +302,7 @@ impl Router {
     fn has_pending_reply(&self) -> bool {
         self.slots.front().is_some_and(|slot| match &slot.state {
             RouteState::Sent(group) => {
-                self.sessions.contains_key(group) && !is_reserve(&slot.request)
+                self.sessions.contains_key(group) && !slot.request.properties().is_reserve
             }
             RouteState::Gathering(_) | RouteState::DroppingReference(_) => true,
             RouteState::Queued(_)
@@ -396,11 +396,4 @@ impl Router {
         // Anything that was already due is waiting for an event, not for a timer.
         slots.chain(others).filter(|at| *at > now).min()
     }
-}
-
-fn is_reserve(request: &SessionRequest) -> bool {
-    matches!(
-        request.as_beanstalk(),
-        Some(Request::Reserve | Request::ReserveWithTimeout(_))
-    )
 }

@@ -278,48 +278,8 @@ fn timeout_reply(request: &SessionRequest) -> SessionReply {
     }
 }
 
-/// Whether a command can be retried even if it may have been executed: it is read-only, or its effect ends with the
-/// session.
-pub(super) fn is_retryable(request: &SessionRequest) -> bool {
-    matches!(
-        request.as_beanstalk(),
-        Some(
-            Request::Reserve
-                | Request::ReserveWithTimeout(_)
-                | Request::Peek(_)
-                | Request::PeekReady
-                | Request::PeekDelayed
-                | Request::PeekBuried
-                | Request::StatsJob(_)
-                | Request::StatsTube(_)
-                | Request::Stats
-                | Request::ListTubes
-        )
-    )
-}
-
 /// Whether the reply may report a tube as empty or missing, which is reliable only if it comes from the tube's current
 /// owner.
 pub(super) fn reports_empty_tube(request: &SessionRequest, reply: &SessionReply) -> bool {
-    let about_tube = matches!(
-        request.as_beanstalk(),
-        Some(
-            Request::PeekReady
-                | Request::PeekDelayed
-                | Request::PeekBuried
-                | Request::StatsTube(_)
-                | Request::PauseTube { .. }
-                | Request::Kick { .. }
-                | Request::Reserve
-                | Request::ReserveWithTimeout(_)
-        )
-    );
-    about_tube
-        && matches!(
-            reply,
-            SessionReply::NotFound
-                | SessionReply::TimedOut
-                | SessionReply::Kicked(0)
-                | SessionReply::TubeStats(_)
-        )
+    request.properties().inspects_tube && reply.properties().may_report_empty
 }

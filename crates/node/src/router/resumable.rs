@@ -7,7 +7,7 @@
 use trellis_types::GroupId;
 use trellis_wire::beanstalk::Request;
 
-use super::{ExpectedReply, Router, is_reserve};
+use super::{ExpectedReply, Router};
 use crate::{SessionRequest, WriteTag};
 
 impl Router {
@@ -31,7 +31,7 @@ impl Router {
     pub(super) fn may_have_run_elsewhere(&self, index: usize, group: GroupId) -> bool {
         let slot = &self.slots[index];
         slot.tag.as_ref().is_some_and(|tag| tag.is_repeated)
-            && !is_reserve(&slot.request)
+            && !slot.request.properties().is_reserve
             && (group != self.home || self.tag_of_rerouted(index).is_some())
     }
 
@@ -60,10 +60,7 @@ impl Router {
     /// Returns the tag of the write at `index` if its route depends on the table, and the proxy knows an older one.
     fn tag_of_rerouted(&self, index: usize) -> Option<&WriteTag> {
         let slot = &self.slots[index];
-        let names_tube = matches!(
-            slot.request.as_beanstalk(),
-            Some(Request::Put { .. } | Request::Kick { .. } | Request::PauseTube { .. })
-        );
+        let names_tube = slot.request.properties().writes_tube;
         let tag = slot.tag.as_deref();
         tag.filter(|tag| names_tube && tag.routing_version != self.table.version)
     }

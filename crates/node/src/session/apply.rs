@@ -277,13 +277,36 @@ impl SessionTable {
 }
 
 /// Returns whether a reply gives the client a job or message, and is therefore subject to the delivery lease.
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 fn delivers_jobs(command_reply: &CommandReply) -> bool {
     match command_reply {
         CommandReply::Reserved { .. } => true,
         CommandReply::Managed(managed) => {
             matches!(&**managed, ManagedReply::Pulled(pulled) if !pulled.is_empty())
         }
-        _ => false,
+        CommandReply::Inserted(_)
+        | CommandReply::DeadlineSoon
+        | CommandReply::TimedOut
+        | CommandReply::Deleted
+        | CommandReply::Released
+        | CommandReply::Buried
+        | CommandReply::Touched
+        | CommandReply::Kicked(_)
+        | CommandReply::KickedChunk { .. }
+        | CommandReply::KickedJob
+        | CommandReply::Paused
+        | CommandReply::NotFound
+        | CommandReply::ReservedBy(_)
+        | CommandReply::OutOfMemory
+        | CommandReply::WrongGroup
+        | CommandReply::TubeRefUpdated
+        | CommandReply::Resumed(_)
+        | CommandReply::NotResumed(_)
+        | CommandReply::Fenced
+        | CommandReply::Undecodable => false,
     }
 }
 

@@ -326,7 +326,7 @@ impl UnsentBatch {
         bytes: usize,
     ) {
         self.builder.push(item);
-        self.weight += item.command.weight();
+        self.weight += item.command.properties().weight;
         self.items.push(pending);
         self.budget_bytes += bytes;
         if let Some(waiting_since) = waiting_since {

@@ -217,6 +217,10 @@ pub(super) fn decode_group_event(event: pb::GroupEvent) -> Option<GroupEvent> {
     })
 }
 
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 fn encode_reply(reply: SessionReply) -> pb::SessionReply {
     let code = |code| pb::SessionReply {
         code,
@@ -262,17 +266,28 @@ fn encode_reply(reply: SessionReply) -> pb::SessionReply {
             server_stats: Some(encode_server_stats(*stats)),
             ..code(SERVER_STATS)
         },
-        other => {
-            let kind = std::mem::discriminant(&other);
-            let index = PLAIN_REPLIES
-                .iter()
-                .position(|code| std::mem::discriminant(&code()) == kind);
-            code(
-                index
-                    .and_then(|index| u32::try_from(index).ok())
-                    .unwrap_or(0),
-            )
-        }
+        // These codes are the indexes in `PLAIN_REPLIES`.
+        SessionReply::InternalError => code(0),
+        SessionReply::DeadlineSoon => code(1),
+        SessionReply::TimedOut => code(2),
+        SessionReply::Deleted => code(3),
+        SessionReply::Released => code(4),
+        SessionReply::Buried => code(5),
+        SessionReply::Touched => code(6),
+        SessionReply::KickedJob => code(7),
+        SessionReply::Paused => code(8),
+        SessionReply::NotFound => code(9),
+        SessionReply::OutOfMemory => code(10),
+        SessionReply::Draining => code(11),
+        SessionReply::WrongGroup => code(12),
+        SessionReply::NotIgnored => code(13),
+        // These never answer a request of another group.
+        SessionReply::Watching(_)
+        | SessionReply::Managed(_)
+        | SessionReply::Pulled(_)
+        | SessionReply::Invalid(_)
+        | SessionReply::Resumed(_)
+        | SessionReply::NotResumed(_) => code(0),
     }
 }
 

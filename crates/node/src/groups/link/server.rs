@@ -196,22 +196,14 @@ fn event_bytes((_, event): &SessionEvent) -> usize {
 }
 
 fn body_bytes(reply: &SessionReply) -> usize {
-    match reply {
-        SessionReply::Reserved { body, .. } | SessionReply::Found { body, .. } => {
-            16 + body.bytes() as usize
-        }
-        _ => 16,
-    }
+    let body = reply.properties().body;
+    16 + body.map_or(0, |body| body.bytes() as usize)
 }
 
 fn has_body_on_disk((_, event): &SessionEvent) -> bool {
     let GroupEvent::Replies(replies, _) = event else {
         return false;
     };
-    replies.iter().any(|reply| match reply {
-        SessionReply::Reserved { body, .. } | SessionReply::Found { body, .. } => {
-            body.in_memory().is_none()
-        }
-        _ => false,
-    })
+    let mut bodies = replies.iter().filter_map(|reply| reply.properties().body);
+    bodies.any(|body| body.in_memory().is_none())
 }

@@ -20,7 +20,7 @@ const TRACKED_JOBS_MAX: usize = 1_024;
 impl SessionState {
     /// Returns whether a command must be submitted as a claim.
     pub(super) fn needs_claim(&self, command: &Command, outbound: &Outbound) -> bool {
-        let job = command.claimed_job();
+        let job = command.properties().claimed_job;
         outbound.has(Feature::OrphanedReservations)
             && job.is_some_and(|job| !self.reserved_jobs.contains(&job))
     }

@@ -2,30 +2,12 @@
 
 use std::time::Instant;
 
-use trellis_queue::Command;
-use trellis_wire::beanstalk::Request;
-
 use super::{RequestState, SessionState};
 use crate::{SessionReply, SessionRequest};
 
-/// Returns whether a command is a reserve, or a pull that reserves messages for its session. A pull with a message
-/// lease does not count, because that lease outlives the node.
-pub(super) fn takes_jobs(command: &Command) -> bool {
-    match command {
-        Command::Reserve { .. } => true,
-        Command::Pull(pull) => !pull.lease,
-        _ => false,
-    }
-}
-
 fn is_reserve(request: &SessionRequest) -> bool {
-    match request {
-        SessionRequest::Command(command) => takes_jobs(command),
-        _ => matches!(
-            request.as_beanstalk(),
-            Some(Request::Reserve | Request::ReserveWithTimeout(_))
-        ),
-    }
+    request.properties().is_reserve
+        || matches!(request, SessionRequest::Command(command) if command.properties().takes_jobs)
 }
 
 impl SessionState {
@@ -36,13 +18,8 @@ impl SessionState {
 
     /// Returns whether the session may have received a job since `since`, or may still receive one.
     pub(crate) fn may_get_a_job(&self, since: Instant) -> bool {
-        let may_reserve = |request: &SessionRequest| {
-            is_reserve(request)
-                || matches!(
-                    request.as_beanstalk(),
-                    Some(Request::ReserveJob(_) | Request::Touch(_))
-                )
-        };
+        let may_reserve =
+            |request: &SessionRequest| is_reserve(request) || request.properties().may_take_over;
         let is_only_refused = self.slots.len() == 1 && self.refused_reserve().is_some();
         self.quiet_since.is_some_and(|at| at >= since)
             || (!is_only_refused && self.slots.iter().any(|slot| may_reserve(&slot.request)))

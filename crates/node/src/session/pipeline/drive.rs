@@ -9,10 +9,7 @@ use trellis_queue::{
 use trellis_types::{Seconds, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
-use super::{
-    DriveContext, DriveOutcome, RequestState, SessionState, Undo, commands::SlotAction,
-    drain::takes_jobs,
-};
+use super::{DriveContext, DriveOutcome, RequestState, SessionState, Undo, commands::SlotAction};
 use crate::{
     CloseReason, Counters, SessionReply, SessionRequest, TubeRefChange,
     request::RequestStats,
@@ -111,12 +108,14 @@ impl SessionState {
             }
             SlotAction::Submit(_) if timed_out => RequestState::Done(SessionReply::InternalError),
             // The node is draining, so the reserve is refused.
-            SlotAction::Submit(command) if self.quiet_since.is_some() && takes_jobs(&command) => {
+            SlotAction::Submit(command)
+                if self.quiet_since.is_some() && command.properties().takes_jobs =>
+            {
                 RequestState::Done(SessionReply::TimedOut)
             }
             SlotAction::Submit(command)
                 if let Some(holder) = self.slots[index].holder
-                    && let Some(job) = command.claimed_job() =>
+                    && let Some(job) = command.properties().claimed_job =>
             {
                 if index > 0 {
                     return false;
@@ -140,7 +139,8 @@ impl SessionState {
                 timeout: Some(Seconds(0)),
             }) if index == 0 => self.start_read(ReadQuery::Poll(tubes), context),
             SlotAction::Submit(command) => {
-                let may_block_session = may_block(&command);
+                let properties = command.properties();
+                let may_block_session = properties.may_block;
                 if may_block_session {
                     if self.inflight_reserves >= self.reserve_chunk_size {
                         return false;
@@ -152,12 +152,8 @@ impl SessionState {
                 let is_claim = self.needs_claim(&command, context.outbound);
                 self.slots[index].is_claim = is_claim;
                 self.inflight_claims += usize::from(is_claim);
-                self.is_replicated |= match &command {
-                    Command::Reserve { .. } | Command::ReserveJob { .. } => true,
-                    Command::Touch { .. } => is_claim,
-                    Command::Pull(pull) => may_block_session || !pull.lease,
-                    _ => false,
-                };
+                self.is_replicated |=
+                    may_block_session || properties.takes_jobs || reserves_job(&command, is_claim);
                 let batch_id = self.submit(index, command, bytes, context.now, context.outbound);
                 if may_block_session || is_claim {
                     self.blocking_batch.get_or_insert(batch_id);
@@ -188,10 +184,8 @@ impl SessionState {
         outbound: &mut Outbound,
     ) -> u64 {
         let is_claim = self.slots[index].is_claim;
-        match command {
-            Command::Reserve { .. } | Command::ReserveJob { .. } => self.identify(outbound),
-            Command::Touch { .. } if is_claim => self.identify(outbound),
-            _ => {}
+        if reserves_job(&command, is_claim) {
+            self.identify(outbound);
         }
         let command = self.slots[index].wrap(command);
         self.is_replicated |= matches!(command, Command::Numbered(_) | Command::Resume(_));
@@ -237,10 +231,7 @@ impl SessionState {
         }
         let request = &self.slots[index].request;
         let bytes = request.memory_bytes() + self.tube_name_bytes(request);
-        self.is_replicated |= match &command {
-            Command::Pull(pull) => !pull.lease,
-            command => matches!(command, Command::Reserve { .. }),
-        };
+        self.is_replicated |= command.properties().takes_jobs;
         let batch = self.submit(index, command, bytes, now, outbound);
         self.slots[index].state = RequestState::Submitted { batch };
     }
@@ -394,12 +385,9 @@ impl SessionState {
     }
 }
 
-fn may_block(command: &Command) -> bool {
-    match command {
-        Command::Reserve { timeout, .. } => *timeout != Some(Seconds(0)),
-        Command::Pull(pull) => pull.wait != Some(Seconds(0)),
-        _ => false,
-    }
+/// Returns whether a beanstalkd command may leave its session with a new reservation.
+fn reserves_job(command: &Command, is_claim: bool) -> bool {
+    command.properties().is_reserve || (is_claim && matches!(command, Command::Touch { .. }))
 }
 
 /// Returns whether a pull neither waits nor has an idempotency key to record. If it finds no message, it needs no log

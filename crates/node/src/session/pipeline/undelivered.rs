@@ -135,12 +135,10 @@ impl SessionState {
 
 /// Returns the jobs or messages that a reply delivers.
 fn delivered_jobs(reply: &SessionReply) -> Vec<JobId> {
-    match reply {
-        SessionReply::Reserved { job, .. } => vec![*job],
-        SessionReply::Pulled(pulled) => pulled
-            .iter()
-            .map(|delivered| delivered.message.job)
-            .collect(),
-        _ => Vec::new(),
-    }
+    let properties = reply.properties();
+    let pulled = properties
+        .pulled
+        .iter()
+        .map(|delivered| delivered.message.job);
+    pulled.chain(properties.reserved).collect()
 }

@@ -68,7 +68,7 @@ impl Machine {
                 incarnation,
                 connection: *connection,
             };
-            if !is_never_skipped(command)
+            if !command.properties().is_never_skipped
                 && (skipping.contains(connection) || self.is_blocked(session))
             {
                 // Skip the rest of the session's commands in this batch, even if its reserve completes meanwhile. They
@@ -98,6 +98,10 @@ impl Machine {
         }
     }
 
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants
+    )]
     pub(super) fn apply_command(
         &mut self,
         session: SessionId,
@@ -170,12 +174,4 @@ impl Machine {
 
 fn managed_reply(reply: ManagedReply) -> CommandReply {
     CommandReply::Managed(Box::new(reply))
-}
-
-/// Returns whether the command is executed even while its session is blocked.
-fn is_never_skipped(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::CancelReserve | Command::CloseSession { .. } | Command::TubeRef { .. }
-    )
 }

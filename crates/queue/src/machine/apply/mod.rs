@@ -78,7 +78,7 @@ fn timer_budget(content: &EntryContent, has_backlog: bool) -> usize {
                 .iter()
                 .flat_map(|batch| &batch.items)
                 .fold(0_usize, |sum, item| {
-                    sum.saturating_add(item.command.weight())
+                    sum.saturating_add(item.command.properties().weight)
                 });
             limits::BACKLOG_TIMERS_PER_CLIENT_ENTRY
                 .max(commands.saturating_mul(limits::BACKLOG_TIMERS_PER_COMMAND))

@@ -62,7 +62,7 @@ impl Machine {
         command: &Command,
         out: &mut Outcome,
     ) -> CommandStatus {
-        let Some(job) = command.claimed_job() else {
+        let Some(job) = command.properties().claimed_job else {
             return CommandStatus::Reply(CommandReply::Undecodable);
         };
         // Only orphaned reservations and those of other nodes can be taken over. A message lease has no node that could

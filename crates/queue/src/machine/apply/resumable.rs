@@ -18,7 +18,7 @@ use trellis_types::{
 };
 
 use crate::{
-    Command, CommandReply, CommandStatus, DetachedSession, Event, Feature, KeptReservation, Key,
+    CommandReply, CommandStatus, DetachedSession, Event, Feature, KeptReservation, Key,
     LatestReserve, NumberedCommand, Outcome, ResumableRow, ResumeCommand, Resumed, SessionOwner,
     WriteReply,
     machine::{Machine, state::Reservation},
@@ -33,7 +33,7 @@ impl Machine {
         out: &mut Outcome,
     ) -> CommandStatus {
         let (key, write, command) = (numbered.key, numbered.write, &numbered.command);
-        if !self.has(Feature::ResumableSessions) || !is_write(command) {
+        if !self.has(Feature::ResumableSessions) || !command.properties().is_write {
             return CommandStatus::Reply(CommandReply::Undecodable);
         }
         let existing = self.resumable.get(key);
@@ -58,7 +58,7 @@ impl Machine {
         let status = self.apply_command(session, command, out);
         let mut record = self.take_record(key, session);
         acknowledge(&mut record.replies, write.first_unanswered);
-        record.reserve = is_reserve(command).then_some(LatestReserve {
+        record.reserve = command.properties().is_reserve.then_some(LatestReserve {
             number: write.number,
             from_sequence,
         });
@@ -328,29 +328,6 @@ impl Machine {
         let too_old_at = time.after_ms(limits::RESUMABLE_COMMAND_AGE_MAX_MS);
         let retention_end = self.meta.now.after_ms(limits::RESUMABLE_RETENTION_MS);
         self.meta.now < too_old_at && too_old_at <= retention_end
-    }
-}
-
-fn is_write(command: &Command) -> bool {
-    match command {
-        Command::Claim(command) => command.claimed_job().is_some(),
-        Command::Put { .. }
-        | Command::Reserve { .. }
-        | Command::Kick { .. }
-        | Command::KickChunk { .. }
-        | Command::KickJob { .. }
-        | Command::PauseTube { .. } => true,
-        command => command.claimed_job().is_some(),
-    }
-}
-
-fn is_reserve(command: &Command) -> bool {
-    match command {
-        Command::Claim(command) => is_reserve(command),
-        command => matches!(
-            command,
-            Command::Reserve { .. } | Command::ReserveJob { .. }
-        ),
     }
 }
 

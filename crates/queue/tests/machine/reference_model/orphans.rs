@@ -34,7 +34,7 @@ impl ReferenceModel {
     }
 
     pub(super) fn claim(&mut self, session: SessionId, command: &Command) -> CommandStatus {
-        let id = command.claimed_job().unwrap();
+        let id = command.properties().claimed_job.unwrap();
         let holder = self
             .holder(id)
             .filter(|holder| self.feature_level >= 4 && holder.incarnation != session.incarnation);

@@ -178,13 +178,7 @@ impl RestorePlan {
             }
             let consumer = self.check_consumer(current, &queue.annotations)?;
             let mut settings = change.settings;
-            let limits = ChangedSettings {
-                closed: settings.closed.take(),
-                max_messages: settings.max_messages.take(),
-                max_bytes: settings.max_bytes.take(),
-                ops_per_day: settings.ops_per_day.take(),
-                ..ChangedSettings::default()
-            };
+            let limits = take_limits(&mut settings);
             self.new_queues.push(NewQueue {
                 name: current.clone(),
                 settings,
@@ -349,5 +343,36 @@ impl RestorePlan {
             .call(&O::request(queue.name.clone(), body))
             .map(drop)
             .map_err(|error| error.into_write_failure().context(&queue.name))
+    }
+}
+
+/// Takes the settings that could refuse imported messages, and must therefore be set afterwards.
+fn take_limits(settings: &mut ChangedSettings) -> ChangedSettings {
+    // Every field is listed, so that a new setting does not compile until it is classified.
+    let ChangedSettings {
+        closed,
+        max_messages,
+        max_bytes,
+        ops_per_day,
+        max_retries: _,
+        retry_delay_s: _,
+        retry_delay_max_s: _,
+        dead_letter_queue: _,
+        exhausted: _,
+        processing_timeout_s: _,
+        retention_s: _,
+        concurrency: _,
+        rate: _,
+        per_key: _,
+        history_s: _,
+        history_bytes: _,
+        sqs: _,
+    } = settings;
+    ChangedSettings {
+        closed: std::mem::take(closed),
+        max_messages: std::mem::take(max_messages),
+        max_bytes: std::mem::take(max_bytes),
+        ops_per_day: std::mem::take(ops_per_day),
+        ..ChangedSettings::default()
     }
 }

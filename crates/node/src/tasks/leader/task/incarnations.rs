@@ -13,6 +13,10 @@ const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 impl LeaderTask {
     /// Proposes `commands` in one entry. Before an incarnation is suspended, expired or replaced, the entry revokes the
     /// reservations that none of its clients can have received.
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants
+    )]
     pub(super) async fn propose_incarnation_changes(&mut self, commands: Vec<LeaderCommand>) {
         let mut expanded = Vec::with_capacity(commands.len());
         let mut resumed = Vec::new();
@@ -37,7 +41,18 @@ impl LeaderTask {
                 LeaderCommand::ResumeIncarnation(incarnation) => {
                     resumed.push((incarnation, self.leases.revocations(incarnation)));
                 }
-                _ => {}
+                LeaderCommand::OrphanReservations { .. }
+                | LeaderCommand::RevokeReservations { .. }
+                | LeaderCommand::Tick
+                | LeaderCommand::Set(_)
+                | LeaderCommand::RetireNode(_)
+                | LeaderCommand::JoinGroups(_)
+                | LeaderCommand::SetRouting(_)
+                | LeaderCommand::RecordFault
+                | LeaderCommand::ConfirmHealth(_)
+                | LeaderCommand::RecordQueueFault(_)
+                | LeaderCommand::SkipIds(_)
+                | LeaderCommand::RecordReplaced(_) => {}
             }
             if !expanded.contains(&command) {
                 expanded.push(command);
