@@ -13,7 +13,7 @@ use crate::{
     Feature, JobState, Key, Outcome, TubeId,
     machine::{
         Machine,
-        state::{Job, PackedState, ReadyKey, Reservation},
+        state::{Job, PackedState, ReadyKey, Reservation, reduce},
     },
     managed::{AttemptOutcome, Attributes, MessageGroupId},
 };
@@ -38,6 +38,7 @@ impl Machine {
     /// Moves a job to `state`. `update` runs while the job is in no index, so it may change the job's priority, order
     /// or tube.
     pub(super) fn transition(&mut self, id: JobId, state: JobState, update: impl FnOnce(&mut Job)) {
+        debug_assert!(self.jobs.get(id).is_some(), "job {id} does not exist");
         let Some(job) = self.jobs.get(id) else { return };
         let (key, tube, old_state) = (job.ready_key(), job.tube, self.state_of(job));
         let was_reserved = job.reserves > 0;
@@ -79,6 +80,7 @@ impl Machine {
 
     /// Deletes a job, and also its tube if nothing else keeps it.
     pub(super) fn remove_job(&mut self, id: JobId) {
+        debug_assert!(self.jobs.get(id).is_some(), "job {id} does not exist");
         let Some(job) = self.jobs.get(id) else { return };
         let (key, tube, state) = (job.ready_key(), job.tube, self.state_of(job));
         let (bytes, was_reserved) = (u64::from(job.body_bytes), job.reserves > 0);
@@ -88,7 +90,7 @@ impl Machine {
         self.jobs.remove(id);
         let mut is_queue = false;
         if let Some(tube) = self.tubes.get_mut(tube) {
-            tube.bytes = tube.bytes.saturating_sub(bytes);
+            reduce(&mut tube.bytes, bytes);
             is_queue = tube.managed.is_some();
         }
         if is_queue {
@@ -98,7 +100,7 @@ impl Machine {
         }
         self.undelivered.remove(&id);
         self.remove_trailer(id);
-        self.counts.job_bytes = self.counts.job_bytes.saturating_sub(bytes);
+        reduce(&mut self.counts.job_bytes, bytes);
         self.remove_tube_if_unused(tube);
     }
 
@@ -114,6 +116,7 @@ impl Machine {
         update: impl FnOnce(&mut Job),
         out: &mut Outcome,
     ) {
+        debug_assert!(self.jobs.get(id).is_some(), "job {id} does not exist");
         let Some(tube) = self.jobs.get(id).map(|job| job.tube) else {
             return;
         };
@@ -220,6 +223,7 @@ impl Machine {
     }
 
     fn unindex_job(&mut self, id: TubeId, key: ReadyKey, state: JobState, was_reserved: bool) {
+        debug_assert!(self.tubes.get(id).is_some(), "{key:?} has no tube");
         if let Some(tube) = self.tubes.get_mut(id) {
             let message_group = match &tube.managed {
                 None => None,
@@ -234,7 +238,7 @@ impl Machine {
                 }
                 JobState::Reserved { .. } => tube.progress.settled = self.meta.now,
                 JobState::Delayed { .. } if was_reserved => {
-                    tube.delayed_retries = tube.delayed_retries.saturating_sub(1);
+                    reduce(&mut tube.delayed_retries, 1);
                 }
                 JobState::Delayed { .. } | JobState::Buried { .. } => {}
             }
@@ -253,16 +257,17 @@ impl Machine {
         }
         match state {
             JobState::Ready => {
-                self.counts.ready = self.counts.ready.saturating_sub(1);
+                reduce(&mut self.counts.ready, 1);
                 if key.priority.is_urgent() {
-                    self.counts.urgent = self.counts.urgent.saturating_sub(1);
+                    reduce(&mut self.counts.urgent, 1);
                 }
             }
             JobState::Delayed { until } => {
-                self.timers.delayed.remove(&(until, key.job));
+                let had_timer = self.timers.delayed.remove(&(until, key.job));
+                debug_assert!(had_timer, "the delay of {key:?} has no timer");
             }
             JobState::Buried { .. } => {
-                self.counts.buried = self.counts.buried.saturating_sub(1);
+                reduce(&mut self.counts.buried, 1);
             }
             JobState::Reserved {
                 holder,
@@ -271,8 +276,10 @@ impl Machine {
                 ..
             } => {
                 self.reservations.remove(&key.job);
-                self.deadline_index(id)
+                let had_timer = self
+                    .deadline_index(id)
                     .remove(&(ttr_expiry(deadline), key.job));
+                debug_assert!(had_timer, "the reservation of {key:?} has no timer");
                 if let Some(incarnation_state) = self.incarnations.get_mut(&holder.incarnation)
                     && let Some(session) = incarnation_state.sessions.get_mut(&holder.connection)
                 {

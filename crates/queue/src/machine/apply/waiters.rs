@@ -21,7 +21,7 @@ use crate::{
     CommandReply, Event, Key, Outcome, TubeId,
     machine::{
         Machine,
-        state::{BlockedReserve, ReadyKey},
+        state::{BlockedReserve, ReadyKey, reduce},
     },
     managed::{ManagedReply, PullOptions},
 };
@@ -111,7 +111,7 @@ impl Machine {
                 .deadline_soon
                 .remove(&(deadline_soon_at, session));
         }
-        self.counts.waiting = self.counts.waiting.saturating_sub(1);
+        reduce(&mut self.counts.waiting, 1);
         self.remove_session_if_idle(session);
         if let Some(dedup_hash) = blocked.pull.as_ref().and_then(|pull| pull.dedup_key) {
             self.remove_dedup(dedup_hash);

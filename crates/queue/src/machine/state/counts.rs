@@ -20,3 +20,10 @@ pub(crate) struct Counts {
     /// The total size of all history segments.
     pub(crate) history_bytes: u64,
 }
+
+/// Subtracts what was added to `count` earlier. Every replica would miscount alike, so digests
+/// cannot reveal a mistake. Debug builds therefore stop at its cause, while a server carries on.
+pub(crate) fn reduce(count: &mut u64, amount: u64) {
+    debug_assert!(*count >= amount, "{amount} exceeds the count of {count}");
+    *count = count.saturating_sub(amount);
+}

@@ -20,7 +20,7 @@ mod timers;
 mod tube;
 mod tubes;
 
-pub(super) use counts::Counts;
+pub(super) use counts::{Counts, reduce};
 pub(super) use dead_letters::{AT_SOURCE, DeadLetterIndex, SOURCE_BY_NAME};
 pub(super) use dedup::DedupTable;
 pub(super) use documents::DocumentTable;

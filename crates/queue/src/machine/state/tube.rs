@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use trellis_types::{IncarnationId, JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 
 use super::{
-    jobs::ReadyKey, message_groups::UNKEYED, queue::ManagedQueue, ready_times::ReadyTimes,
+    counts::reduce, jobs::ReadyKey, message_groups::UNKEYED, queue::ManagedQueue,
+    ready_times::ReadyTimes,
 };
 use crate::{JobState, TubeId, TubeRow, managed::MessageGroupId};
 
@@ -255,20 +256,21 @@ impl Tube {
         let message_group = message_group.or(self.shares_turn().then_some(UNKEYED));
         match state {
             JobState::Ready => {
-                match (message_group, &mut self.managed) {
+                let was_ready = match (message_group, &mut self.managed) {
                     (Some(message_group), Some(managed)) => {
                         managed.keyed_ready.remove(&(message_group, key))
                     }
                     _ => self.ready.remove(&key),
                 };
+                debug_assert!(was_ready, "{key:?} is not in its ready index");
                 if key.priority.is_urgent() {
-                    self.urgent = self.urgent.saturating_sub(1);
+                    reduce(&mut self.urgent, 1);
                 }
             }
             JobState::Delayed { until } => {
                 self.delayed.remove(&(until, key.job));
             }
-            JobState::Reserved { .. } => self.reserved = self.reserved.saturating_sub(1),
+            JobState::Reserved { .. } => reduce(&mut self.reserved, 1),
             JobState::Buried { sequence } => {
                 self.buried.remove(&sequence);
             }

@@ -10,7 +10,10 @@ use trellis_types::{Seconds, Timestamp};
 use super::settle::RemovalReason;
 use crate::{
     CommandReply, Event, Feature, Key, Outcome, TubeId,
-    machine::{Machine, state::sizes::managed_bytes},
+    machine::{
+        Machine,
+        state::{reduce, sizes::managed_bytes},
+    },
     managed::{DropQueue, ManagedReply, QueueError, Resolution},
 };
 
@@ -99,7 +102,7 @@ impl Machine {
             tube.managed = None;
         }
         self.queues_with_consumers.remove(&tube);
-        self.counts.queues = self.counts.queues.saturating_sub(1);
+        reduce(&mut self.counts.queues, 1);
         for session in self.blocked_pulls(&name) {
             self.unblock(session);
             out.events.push(Event::DeferredReply {

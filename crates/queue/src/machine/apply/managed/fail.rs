@@ -12,7 +12,7 @@ use crate::{
         Machine,
         hash::RowHasher,
         state::{
-            Job,
+            Job, reduce,
             sizes::{attribute_bytes, attributes_weight},
         },
     },
@@ -247,7 +247,7 @@ impl Machine {
     pub(crate) fn on_job_moved(&mut self, id: JobId, source: TubeId, target: TubeId) {
         let bytes = self.jobs.get(id).map_or(0, |job| u64::from(job.body_bytes));
         if let Some(tube) = self.tubes.get_mut(source) {
-            tube.bytes = tube.bytes.saturating_sub(bytes);
+            reduce(&mut tube.bytes, bytes);
         }
         if let Some(tube) = self.tubes.get_mut(target) {
             tube.bytes = tube.bytes.saturating_add(bytes);

@@ -12,7 +12,7 @@ use trellis_types::{Timestamp, limits};
 
 use crate::{
     Change, Feature, Key, Outcome, TubeId,
-    machine::{Machine, digest::managed::record_fingerprint},
+    machine::{Machine, digest::managed::record_fingerprint, state::reduce},
     managed::{HistoryRecord, HistorySegment, SegmentRecord},
 };
 
@@ -171,7 +171,7 @@ impl Machine {
         };
         let segment = history.segments.remove(&number).unwrap_or_default();
         history.bytes = history.bytes.saturating_sub(segment.bytes);
-        self.counts.history_bytes = self.counts.history_bytes.saturating_sub(segment.bytes);
+        reduce(&mut self.counts.history_bytes, segment.bytes);
         self.record_history_gap(tube, segment.last_at);
     }
 

@@ -12,10 +12,13 @@ use crate::{
     Feature, TubeId,
     machine::{
         Machine,
-        state::sizes::{
-            CONSUMER_BYTES, FAILURE_BYTES, PULL_WORKER_BYTES, TRAILER_BYTES, attribute_bytes,
-            dedup_record_bytes, managed_bytes, message_bytes, message_group_bytes,
-            stored_document_bytes,
+        state::{
+            reduce,
+            sizes::{
+                CONSUMER_BYTES, FAILURE_BYTES, PULL_WORKER_BYTES, TRAILER_BYTES, attribute_bytes,
+                dedup_record_bytes, managed_bytes, message_bytes, message_group_bytes,
+                stored_document_bytes,
+            },
         },
     },
 };
@@ -115,8 +118,8 @@ impl Machine {
 
     /// Updates the total for state whose size has changed from `old_bytes` to `new_bytes`.
     pub(crate) fn account_memory(&mut self, old_bytes: u64, new_bytes: u64) {
-        let bytes = self.counts.managed_bytes.saturating_add(new_bytes);
-        self.counts.managed_bytes = bytes.saturating_sub(old_bytes);
+        self.counts.managed_bytes = self.counts.managed_bytes.saturating_add(new_bytes);
+        reduce(&mut self.counts.managed_bytes, old_bytes);
     }
 
     /// Returns the memory that a job in this tube reserves for a failure, in addition to [`JOB_MEMORY_BYTES`].
