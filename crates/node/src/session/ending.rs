@@ -131,7 +131,8 @@ impl SessionTable {
                 lost: matches!(cause, EndCause::Disconnected | EndCause::Detached),
                 orphan_ms,
             };
-            if self.may_defer_close(&session) {
+            // A request with an unknown outcome may still reserve a job, now or after blocking.
+            if reason != Some(CloseReason::OutcomeUnknown) && self.may_defer_close(&session) {
                 self.outbound.batches.defer(pending);
             } else {
                 self.pending_closes.insert(id, None);
