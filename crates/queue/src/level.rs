@@ -128,6 +128,9 @@ features! {
     ReplacedClusters = 4,
     /// The cluster can limit the jobs of each tube that has no limit of its own.
     DefaultMessagesMax = 4,
+
+    /// The incarnation that stands for the holder of orphaned reservations cannot be opened.
+    ReservedIncarnation = 5,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

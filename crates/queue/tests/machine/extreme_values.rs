@@ -4,10 +4,12 @@
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
 use trellis_queue::{
-    Batch, BatchItem, Command, Entry, EntryContent, LeaderCommand, Machine, UndeliveredJobs,
+    Batch, BatchItem, Command, Entry, EntryContent, Feature, LeaderCommand, Machine,
+    UndeliveredJobs,
 };
 use trellis_types::{
-    ConnectionId, Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, Timestamp, TubeName,
+    ConnectionId, Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp,
+    TubeName,
 };
 
 use crate::random;
@@ -139,6 +141,12 @@ proptest! {
                         batch.seq = view.last_seq.saturating_add(1);
                     }
                 }
+            }
+            if let EntryContent::Leader(commands) = &mut content
+                && !machine.has(Feature::ReservedIncarnation)
+            {
+                let reserved = LeaderCommand::OpenIncarnation(SessionId::ORPHAN.incarnation);
+                commands.retain(|command| *command != reserved);
             }
             machine.apply(&Entry { timestamp: Timestamp(timestamp), content });
             prop_assert_eq!(machine.check(), Ok(()));

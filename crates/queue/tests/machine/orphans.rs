@@ -134,3 +134,16 @@ fn below_level_4_nothing_is_orphaned_or_taken_over() {
     fixture.apply_leader_command(orphan_until(10));
     assert_eq!(fixture.state(job), "ready");
 }
+
+#[test]
+fn the_incarnation_of_orphans_cannot_be_opened_from_level_5() {
+    for (level, is_opened) in [(4, true), (FEATURE_LEVEL, false)] {
+        let mut fixture = Fixture::at_level(level);
+        let reserved = SessionId::ORPHAN.incarnation;
+        fixture.apply_leader_command(LeaderCommand::OpenIncarnation(reserved));
+        assert_eq!(
+            fixture.machine.incarnation(reserved.node).is_some(),
+            is_opened
+        );
+    }
+}

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use trellis_types::{ConnectionId, IncarnationId, JobId, NodeId, SessionId, Timestamp};
 
 use crate::{
-    Event, Key, Outcome,
+    Event, Feature, Key, Outcome,
     machine::{Machine, state::IncarnationState},
     managed::AttemptOutcome,
 };
@@ -30,6 +30,8 @@ impl Machine {
         let highest = self.highest_epochs.get(&incarnation.node).copied();
         if self.is_retired(incarnation.node)
             || highest.is_some_and(|highest| incarnation.epoch <= highest)
+            || (incarnation == SessionId::ORPHAN.incarnation
+                && self.has(Feature::ReservedIncarnation))
         {
             return;
         }
