@@ -1,5 +1,7 @@
 //! Running totals over all tubes and jobs.
 
+use std::{fmt::Display, ops::SubAssign};
+
 /// Running totals, which avoid scanning all tubes or jobs.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Counts {
@@ -23,7 +25,11 @@ pub(crate) struct Counts {
 
 /// Subtracts what was added to `count` earlier. Every replica would miscount alike, so digests
 /// cannot reveal a mistake. Debug builds therefore stop at its cause, while a server carries on.
-pub(crate) fn reduce(count: &mut u64, amount: u64) {
+#[expect(
+    clippy::arithmetic_side_effects,
+    reason = "it subtracts at most the count"
+)]
+pub(crate) fn reduce<N: Copy + Ord + SubAssign + Display>(count: &mut N, amount: N) {
     debug_assert!(*count >= amount, "{amount} exceeds the count of {count}");
-    *count = count.saturating_sub(amount);
+    *count -= amount.min(*count);
 }

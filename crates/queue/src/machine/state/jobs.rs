@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};
 
+use super::counts::reduce;
 use crate::{JobRow, JobState, TubeId};
 
 /// A job's metadata. It is compact, because a cluster may have hundreds of millions of jobs. The details of a
@@ -230,7 +231,7 @@ impl Jobs {
         let page = self.pages.get_mut(&page_of(id))?;
         let index = position(page, id)?;
         let job = page.remove(index);
-        self.len = self.len.saturating_sub(1);
+        reduce(&mut self.len, 1);
         if page.is_empty() {
             self.pages.remove(&page_of(id));
         } else if page.len() <= page.capacity() / 4 {

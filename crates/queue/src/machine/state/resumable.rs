@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_types::{ConnectionId, IncarnationId, SessionId, SessionKey, Timestamp, limits};
 
+use super::counts::reduce;
 use crate::{DetachedSession, KeptReservation, ResumableRow, SessionOwner};
 
 /// The estimated size of a record with its index entries, and of each reply or reservation in it.
@@ -86,7 +87,7 @@ impl ResumableTable {
                 }
             }
         }
-        self.bytes = self.bytes.saturating_sub(size(&record));
+        reduce(&mut self.bytes, size(&record));
         Some(record)
     }
 }

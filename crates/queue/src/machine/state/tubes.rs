@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::counts::reduce;
 use super::tube::Tube;
 use crate::TubeId;
 
@@ -52,7 +53,7 @@ impl Tubes {
     pub(crate) fn remove(&mut self, id: TubeId) -> Option<Tube> {
         let page = self.pages.get_mut(&page_of(id))?;
         let tube = page.get_mut(slot_of(id))?.take()?;
-        self.len = self.len.saturating_sub(1);
+        reduce(&mut self.len, 1);
         if page.iter().all(Option::is_none) {
             self.pages.remove(&page_of(id));
         }

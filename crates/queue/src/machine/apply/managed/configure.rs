@@ -8,7 +8,7 @@ use crate::{
     machine::{
         Machine,
         state::{
-            ManagedQueue,
+            ManagedQueue, reduce,
             sizes::{FAILURE_BYTES, queue_bytes},
         },
     },
@@ -223,10 +223,11 @@ impl Machine {
     ) {
         let tube = dead_letter_queue.and_then(|name| self.tube_ids.get(name).copied());
         if let Some(managed) = tube.and_then(|tube| self.managed_mut(tube)) {
-            managed.dead_letter_sources = match is_added {
-                true => managed.dead_letter_sources.saturating_add(1),
-                false => managed.dead_letter_sources.saturating_sub(1),
-            };
+            if is_added {
+                managed.dead_letter_sources = managed.dead_letter_sources.saturating_add(1);
+            } else {
+                reduce(&mut managed.dead_letter_sources, 1);
+            }
         }
     }
 }

@@ -13,7 +13,10 @@ use crate::{
     Feature, Key, TubeId,
     machine::{
         Machine,
-        state::sizes::{dedup_record_bytes, record_weight},
+        state::{
+            reduce,
+            sizes::{dedup_record_bytes, record_weight},
+        },
     },
     managed::{DedupRecord, IdempotencyKey},
 };
@@ -34,10 +37,10 @@ impl Machine {
         self.account_memory(0, dedup_record_bytes(&record));
         if let Some(previous) = self.dedup_records.insert(hash, record) {
             self.account_memory(dedup_record_bytes(&previous), 0);
-            self.counts.extra_job_equivalents = self
-                .counts
-                .extra_job_equivalents
-                .saturating_sub(record_weight(&previous));
+            reduce(
+                &mut self.counts.extra_job_equivalents,
+                record_weight(&previous),
+            );
         }
         self.counts.extra_job_equivalents =
             self.counts.extra_job_equivalents.saturating_add(weight);
@@ -50,10 +53,10 @@ impl Machine {
         self.mark_dirty(Key::DedupRecord(hash));
         if let Some(record) = self.dedup_records.remove(hash) {
             self.account_memory(dedup_record_bytes(&record), 0);
-            self.counts.extra_job_equivalents = self
-                .counts
-                .extra_job_equivalents
-                .saturating_sub(record_weight(&record));
+            reduce(
+                &mut self.counts.extra_job_equivalents,
+                record_weight(&record),
+            );
         }
     }
 

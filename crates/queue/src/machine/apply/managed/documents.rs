@@ -11,7 +11,10 @@ use crate::{
     Key, Outcome,
     machine::{
         Machine,
-        state::sizes::{document_bytes, stored_document_bytes},
+        state::{
+            reduce,
+            sizes::{document_bytes, stored_document_bytes},
+        },
     },
     managed::{
         Document, DocumentId, DocumentKind, ManagedReply, QueueError, ReplaceDocument, SendOutcome,
@@ -78,8 +81,7 @@ impl Machine {
             if let Some(id) = existing {
                 self.mark_dirty(Key::Document(id));
                 self.documents.remove(id);
-                self.counts.extra_job_equivalents =
-                    self.counts.extra_job_equivalents.saturating_sub(1);
+                reduce(&mut self.counts.extra_job_equivalents, 1);
             }
             return ManagedReply::DocumentReplaced { version: 0, sent };
         };

@@ -287,8 +287,7 @@ impl Machine {
         self.mark_dirty(Key::Attributes(id));
         if let Some(attributes) = self.attributes.remove(&id) {
             let weight = attributes_weight(&attributes);
-            self.counts.extra_job_equivalents =
-                self.counts.extra_job_equivalents.saturating_sub(weight);
+            reduce(&mut self.counts.extra_job_equivalents, weight);
             self.account_memory(attribute_bytes(&attributes), 0);
         }
     }

@@ -170,7 +170,7 @@ impl Machine {
             return;
         };
         let segment = history.segments.remove(&number).unwrap_or_default();
-        history.bytes = history.bytes.saturating_sub(segment.bytes);
+        reduce(&mut history.bytes, segment.bytes);
         reduce(&mut self.counts.history_bytes, segment.bytes);
         self.record_history_gap(tube, segment.last_at);
     }

@@ -15,7 +15,7 @@ use crate::{
     JobState, Key, TubeId,
     machine::{
         Machine,
-        state::{MessageGroup, ReadyKey, sizes::message_group_bytes},
+        state::{MessageGroup, ReadyKey, reduce, sizes::message_group_bytes},
     },
     managed::MessageGroupId,
 };
@@ -53,14 +53,18 @@ impl Machine {
         let Some(message_group) = self.message_groups.get_mut(&id) else {
             return;
         };
-        let adjust = |count: u32| match is_added {
-            true => count.saturating_add(1),
-            false => count.saturating_sub(1),
+        let adjust = |mut count: u32| {
+            if is_added {
+                return count.saturating_add(1);
+            }
+            reduce(&mut count, 1);
+            count
         };
-        message_group.messages = match is_added {
-            true => message_group.messages.saturating_add(1),
-            false => message_group.messages.saturating_sub(1),
-        };
+        if is_added {
+            message_group.messages = message_group.messages.saturating_add(1);
+        } else {
+            reduce(&mut message_group.messages, 1);
+        }
         match state {
             JobState::Reserved { .. } => message_group.in_flight = adjust(message_group.in_flight),
             JobState::Delayed { .. } if was_delivered => {
@@ -186,7 +190,7 @@ impl Machine {
         };
         if let Some(old) = old {
             tube.ready.remove(&old);
-            managed.head_count = managed.head_count.saturating_sub(1);
+            reduce(&mut managed.head_count, 1);
         }
         if let Some(new) = new {
             tube.ready.insert(new);
