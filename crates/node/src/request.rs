@@ -1,7 +1,7 @@
 //! The requests that a frontend submits to a session.
 
 use trellis_queue::{Command, managed::SendCommand};
-use trellis_types::{SessionKey, TubeName, WriteNumber};
+use trellis_types::{Seconds, SessionKey, TubeName, WriteNumber};
 use trellis_wire::beanstalk::{ProtocolError, Request, StatsCounter};
 
 /// A request from a client. The requests of one session take effect, and are answered, in the order of submission
@@ -88,6 +88,10 @@ pub(crate) struct RequestProperties {
     pub(crate) writes_tube: bool,
     /// It reserves the next job of the watched tubes.
     pub(crate) is_reserve: bool,
+    /// How long such a reserve waits. `None` means indefinitely.
+    pub(crate) timeout: Option<Seconds>,
+    /// The size of the job body that it carries.
+    pub(crate) body_bytes: usize,
     /// It may give the session the reservation of the job that it names.
     pub(crate) may_take_over: bool,
 }
@@ -102,8 +106,15 @@ impl SessionRequest {
         let Some(request) = self.as_beanstalk() else {
             return plain;
         };
+        let reserve = RequestProperties {
+            is_retryable: true,
+            inspects_tube: true,
+            is_reserve: true,
+            ..plain
+        };
         match request {
-            Request::Put { .. } => RequestProperties {
+            Request::Put { body, .. } => RequestProperties {
+                body_bytes: body.len(),
                 writes_tube: true,
                 ..plain
             },
@@ -112,11 +123,10 @@ impl SessionRequest {
                 inspects_tube: true,
                 ..plain
             },
-            Request::Reserve | Request::ReserveWithTimeout(_) => RequestProperties {
-                is_retryable: true,
-                inspects_tube: true,
-                is_reserve: true,
-                ..plain
+            Request::Reserve => reserve,
+            Request::ReserveWithTimeout(timeout) => RequestProperties {
+                timeout: Some(*timeout),
+                ..reserve
             },
             Request::ReserveJob(_) | Request::Touch(_) => RequestProperties {
                 may_take_over: true,
@@ -187,24 +197,50 @@ impl SessionRequest {
 
     /// Estimates the memory that this request occupies until it is answered.
     pub(crate) fn memory_bytes(&self) -> usize {
-        const OVERHEAD_BYTES: usize = 64;
-        match self {
-            Self::Beanstalk(Request::Put { body, .. }) => OVERHEAD_BYTES + body.len(),
-            Self::Routed(routed) => match &routed.request {
-                Request::Put { body, .. } => 2 * OVERHEAD_BYTES + body.len(),
-                _ => OVERHEAD_BYTES + 32 * (1 + routed.watched.len()),
-            },
-            Self::Command(command) => match &**command {
-                Command::Send(send) => OVERHEAD_BYTES + send_bytes(send),
-                Command::ReplaceDocument(replace) => {
-                    let value = replace.value.as_ref().map_or(0, |value| value.len());
-                    OVERHEAD_BYTES + value + replace.send.as_ref().map_or(0, send_bytes)
-                }
-                Command::SetQueue(set) => 4 * OVERHEAD_BYTES + set.annotations.len(),
-                other => OVERHEAD_BYTES + 32 * other.properties().weight,
-            },
-            _ => OVERHEAD_BYTES,
+        let contents = match self {
+            Self::Routed(routed) => 32 * (1 + routed.watched.len()),
+            Self::Command(command) => command_bytes(command),
+            Self::Beanstalk(_) | Self::Numbered(..) | Self::TubeRef(_) | Self::Invalid { .. } => 0,
+        };
+        OVERHEAD_BYTES + contents + self.properties().body_bytes
+    }
+}
+
+/// The memory of a request without its contents.
+const OVERHEAD_BYTES: usize = 64;
+
+fn command_bytes(command: &Command) -> usize {
+    match command {
+        Command::Put { body, .. } => body.len(),
+        Command::Send(send) => send_bytes(send),
+        Command::ReplaceDocument(replace) => {
+            let value = replace.value.as_ref().map_or(0, |value| value.len());
+            value + replace.send.as_ref().map_or(0, send_bytes)
         }
+        Command::SetQueue(set) => 3 * OVERHEAD_BYTES + set.annotations.len(),
+        Command::Numbered(numbered) => command_bytes(&numbered.command),
+        Command::Reserve { .. }
+        | Command::ReserveJob { .. }
+        | Command::Delete { .. }
+        | Command::Release { .. }
+        | Command::Bury { .. }
+        | Command::Touch { .. }
+        | Command::Kick { .. }
+        | Command::KickChunk { .. }
+        | Command::KickJob { .. }
+        | Command::PauseTube { .. }
+        | Command::CancelReserve
+        | Command::CloseSession { .. }
+        | Command::Claim(_)
+        | Command::KeepPause(_)
+        | Command::TubeRef { .. }
+        | Command::DropQueue(_)
+        | Command::Pull(_)
+        | Command::Settle(_)
+        | Command::Bulk(_)
+        | Command::Identify(_)
+        | Command::Resume(_)
+        | Command::Undecodable => 32 * command.properties().weight,
     }
 }
 

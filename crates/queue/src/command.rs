@@ -205,11 +205,11 @@ impl Command {
             ..plain
         };
         match self {
-            Self::Put { .. }
-            | Self::Kick { .. }
-            | Self::KickChunk { .. }
-            | Self::KickJob { .. }
-            | Self::PauseTube { .. } => write,
+            Self::Put { .. } | Self::KickJob { .. } | Self::PauseTube { .. } => write,
+            Self::Kick { bound, .. } | Self::KickChunk { bound, .. } => CommandProperties {
+                visited_jobs_max: *bound,
+                ..write
+            },
             Self::Reserve { timeout, .. } => CommandProperties {
                 is_reserve: true,
                 takes_jobs: true,
@@ -250,12 +250,18 @@ impl Command {
                 may_block: pull.wait != Some(Seconds(0)),
                 ..weighing(usize::try_from(pull.messages_max).unwrap_or(usize::MAX))
             },
+            // These can visit every message key and serve every blocked reserve.
+            Self::SetQueue(_) | Self::DropQueue(_) => CommandProperties {
+                visited_jobs_max: u32::MAX,
+                ..plain
+            },
+            Self::Numbered(numbered) => CommandProperties {
+                visited_jobs_max: numbered.command.properties().visited_jobs_max,
+                ..plain
+            },
             Self::KeepPause(_)
-            | Self::SetQueue(_)
-            | Self::DropQueue(_)
             | Self::ReplaceDocument(_)
             | Self::Identify(_)
-            | Self::Numbered(_)
             | Self::Resume(_)
             | Self::Undecodable => plain,
         }
@@ -268,6 +274,8 @@ pub struct CommandProperties {
     /// The number of messages that the command may affect, and at least 1. Limits that count
     /// commands in order to bound the work of `apply` use this weight.
     pub weight: usize,
+    /// How many jobs it may visit beyond its weight.
+    pub visited_jobs_max: u32,
     /// The command's job, if [`Command::Claim`] can wrap the command.
     pub claimed_job: Option<JobId>,
     /// It is a beanstalkd write, which [`Command::Numbered`] can wrap.

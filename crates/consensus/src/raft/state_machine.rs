@@ -32,7 +32,7 @@ use openraft::{
 };
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::{sync::watch, task::yield_now};
-use trellis_queue::{Command, EntryContent, LeaderCommand, Machine, Outcome, Setting};
+use trellis_queue::{EntryContent, LeaderCommand, Machine, Outcome, Setting};
 use trellis_rpc::codec::{decode_batch, decode_leader_command};
 
 use super::{Entry, LogId, NeededCommits, RaftMembership, StoredMembership, TypeConfig, audience};
@@ -328,18 +328,7 @@ fn may_take_long(entry: &trellis_queue::Entry) -> bool {
         EntryContent::Batches(batches) => {
             let commands = batches.iter().flat_map(|batch| &batch.items);
             let jobs: u64 = commands
-                .map(|item| match &item.command {
-                    Command::Numbered(numbered) => &numbered.command,
-                    command => command,
-                })
-                .map(|command| match command {
-                    Command::Kick { bound, .. } | Command::KickChunk { bound, .. } => {
-                        u64::from(*bound)
-                    }
-                    // These commands can visit every message key and serve every blocked reserve.
-                    Command::SetQueue(_) | Command::DropQueue(_) => LONG_APPLY_JOBS + 1,
-                    _ => 0,
-                })
+                .map(|item| u64::from(item.command.properties().visited_jobs_max))
                 .sum();
             jobs > LONG_APPLY_JOBS
         }

@@ -261,13 +261,9 @@ fn with_remaining_timeout(slot: &Slot, now: Instant) -> SessionRequest {
 
 /// Whether a request may outlast the group timeout, because it is a reserve whose own timeout has not passed.
 fn may_keep_waiting(request: &SessionRequest, waited: Duration) -> bool {
-    match request.as_beanstalk() {
-        Some(Request::Reserve) => true,
-        Some(Request::ReserveWithTimeout(timeout)) => {
-            waited < Duration::from_secs(timeout.0.into())
-        }
-        _ => false,
-    }
+    let properties = request.properties();
+    let has_time_left = |Seconds(timeout)| waited < Duration::from_secs(timeout.into());
+    properties.is_reserve && properties.timeout.is_none_or(has_time_left)
 }
 
 /// Returns the reply to a command that no group accepted in time (design 9).
