@@ -197,7 +197,8 @@ impl Consensus {
         let read_start = tokio::time::Instant::now();
         let confirmed = async {
             loop {
-                let result = self.openraft_read_index().await;
+                // Boxed, because openraft's future would enlarge that of every request.
+                let result = self.openraft_read_index().boxed().await;
                 // A stale read would go unnoticed, so `AckTracker` must agree with openraft. If it
                 // does not, the next attempt shows whether this node still leads.
                 if result.is_err() || self.has_quorum_since(read_start) {
