@@ -209,9 +209,10 @@ impl FilledCluster {
             let digests_match = statuses
                 .iter()
                 .all(|value| value["digest"] == statuses[0]["digest"]);
-            match all_serving && all_voters && digests_match {
-                true => Ok(()),
-                false => Err(format!("{statuses:#?}")),
+            if all_serving && all_voters && digests_match {
+                Ok(())
+            } else {
+                Err(format!("{statuses:#?}"))
             }
         });
     }
@@ -221,14 +222,16 @@ impl FilledCluster {
     fn rebuild(&self, node: u16, online: bool) {
         let (dir, url) = (self.data_dir(node), self.url(node));
         wait_until_within(TIMEOUT, "the rebuild to start", || {
-            let output = match online {
-                true => self.trellis(&["rebuild", "--addr", &url]),
-                false => self.trellis(&["rebuild", "--data-dir", &dir.to_string_lossy()]),
+            let output = if online {
+                self.trellis(&["rebuild", "--addr", &url])
+            } else {
+                self.trellis(&["rebuild", "--data-dir", &dir.to_string_lossy()])
             };
             println!("  {}", String::from_utf8_lossy(&output.stdout).trim());
-            match output.status.success() {
-                true => Ok(()),
-                false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+            if output.status.success() {
+                Ok(())
+            } else {
+                Err(String::from_utf8_lossy(&output.stderr).into_owned())
             }
         });
     }

@@ -65,9 +65,10 @@ fn two_of_three_freeze_for_twenty_seconds() {
     let admin = cluster.admin_address(roles.followers[0]);
     wait_until("the node to lose its leader", || {
         let fields = status(admin)?;
-        match fields["leader"].is_null() {
-            true => Ok(()),
-            false => Err(io::Error::other(fields["leader"].to_string())),
+        if fields["leader"].is_null() {
+            Ok(())
+        } else {
+            Err(io::Error::other(fields["leader"].to_string()))
         }
     });
     let sent_at = Instant::now();

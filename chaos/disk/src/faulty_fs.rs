@@ -218,9 +218,10 @@ impl FaultyFs {
         if let Some(errno) = effects.error {
             return Err(errno);
         }
-        let len = match effects.short_write {
-            true if data.len() > 1 => data.len() / 2,
-            _ => data.len(),
+        let len = if effects.short_write && data.len() > 1 {
+            data.len() / 2
+        } else {
+            data.len()
         };
         if effects.misdirect_write {
             disk.write(ino, offset + 4096, &data[..len])?;

@@ -382,9 +382,12 @@ impl Filesystem for FuseAdapter {
         let end = offset.saturating_add(length);
         let result = match mode {
             1 => Ok(()),
-            0 => disk.stat(ino.0).and_then(|attr| match attr.size < end {
-                true => disk.resize(ino.0, end),
-                false => Ok(()),
+            0 => disk.stat(ino.0).and_then(|attr| {
+                if attr.size < end {
+                    disk.resize(ino.0, end)
+                } else {
+                    Ok(())
+                }
             }),
             _ => Err(Errno::EOPNOTSUPP),
         };

@@ -68,9 +68,10 @@ pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
                 // Empty the data directory, so that the node joins again.
                 for entry in fs::read_dir(cluster.disk(node)?.path())? {
                     let path = entry?.path();
-                    match path.is_dir() {
-                        true => fs::remove_dir_all(path)?,
-                        false => fs::remove_file(path)?,
+                    if path.is_dir() {
+                        fs::remove_dir_all(path)?
+                    } else {
+                        fs::remove_file(path)?
                     }
                 }
                 cluster.start(node)?;

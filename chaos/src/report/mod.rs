@@ -99,9 +99,12 @@ fn format_ranges(numbers: &[u64]) -> String {
             _ => ranges.push((*number, *number)),
         }
     }
-    let format_range = |(from, to): (u64, u64)| match from == to {
-        true => from.to_string(),
-        false => format!("{from}-{to}"),
+    let format_range = |(from, to): (u64, u64)| {
+        if from == to {
+            from.to_string()
+        } else {
+            format!("{from}-{to}")
+        }
     };
     let ranges: Vec<String> = ranges.into_iter().map(format_range).collect();
     ranges.join(", ")
@@ -141,9 +144,12 @@ fn write_fault_table(out: &mut String, results: &Results) -> Result<()> {
             (_, _, alone, 0) => alone.to_string(),
             (_, _, alone, paired) => format!("{alone} + {paired}"),
         };
-        let total = |field: fn(&RunResult) -> u64| match runs.is_empty() {
-            true => String::new(),
-            false => runs.iter().map(|item| field(item)).sum::<u64>().to_string(),
+        let total = |field: fn(&RunResult) -> u64| {
+            if runs.is_empty() {
+                String::new()
+            } else {
+                runs.iter().map(|item| field(item)).sum::<u64>().to_string()
+            }
         };
         let gap = match (gaps.get(gaps.len() / 2), gaps.last()) {
             (Some(median), Some(longest)) => format!("{median} / {longest}"),
@@ -233,15 +239,15 @@ fn write_runs_not_passed(out: &mut String, results: &Results) -> Result<()> {
     for (verdict, replay, version, reason) in runs {
         // If the first line only introduces the details, use the last line instead.
         let first_line = reason.lines().next().unwrap_or_default();
-        let reason = match first_line.ends_with(':') {
-            true => reason.lines().last().unwrap_or_default(),
-            false => first_line,
+        let reason = if first_line.ends_with(':') {
+            reason.lines().last().unwrap_or_default()
+        } else {
+            first_line
         };
         // Omit temporary paths, which are of no use to readers.
-        let words = reason.split(' ').map(|word| match word.contains("/tmp/") {
-            true => "…",
-            false => word,
-        });
+        let words = reason
+            .split(' ')
+            .map(|word| if word.contains("/tmp/") { "…" } else { word });
         let reason: String = words.collect::<Vec<_>>().join(" ");
         let reason: String = reason.chars().take(300).collect();
         writeln!(out, "- {verdict}: {replay} at {version}: {reason}")?;
@@ -340,9 +346,10 @@ fn write_seeded_bugs(out: &mut String, seeded: &[SeededBugResult]) -> Result<()>
             .iter()
             .map(|found_by| found_by.seconds.to_string())
             .collect();
-        let found_by = match bug.found {
-            true => found_by.join(", "),
-            false => format!("not found; tried: {}", bug.tried.join(", ")),
+        let found_by = if bug.found {
+            found_by.join(", ")
+        } else {
+            format!("not found; tried: {}", bug.tried.join(", "))
         };
         writeln!(
             out,

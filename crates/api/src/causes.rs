@@ -64,13 +64,13 @@ pub fn cause_of(error: &str) -> String {
             // end of a word, such as the period of a sentence, they do not.
             let is_word =
                 |character: char| character.is_ascii_alphanumeric() || is_joiner(character);
-            let word = match first.is_ascii_alphanumeric() {
-                true => rest
-                    .split(|character| !is_word(character))
+            let word = if first.is_ascii_alphanumeric() {
+                rest.split(|character| !is_word(character))
                     .next()
                     .unwrap_or(rest)
-                    .trim_end_matches(is_joiner),
-                false => &rest[..first.len_utf8()],
+                    .trim_end_matches(is_joiner)
+            } else {
+                &rest[..first.len_utf8()]
             };
             // A multi-line SMTP reply joins its two codes, as in `550-5.1.1`.
             let word = match word.as_bytes() {
@@ -91,9 +91,10 @@ pub fn cause_of(error: &str) -> String {
             rest = &rest[word.len()..];
         }
     }
-    match cause.is_empty() {
-        true => NO_ERROR.to_owned(),
-        false => cause,
+    if cause.is_empty() {
+        NO_ERROR.to_owned()
+    } else {
+        cause
     }
 }
 

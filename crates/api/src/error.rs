@@ -212,9 +212,10 @@ impl Problem {
     /// The problem for a path that matches no route.
     pub fn no_route(path: &str) -> Self {
         // A client whose URL template has an empty variable at the end sends such a path.
-        let detail = match path.ends_with('/') {
-            true => "the path ends with a slash: add the missing name or remove the slash",
-            false => "/v1/openapi.json lists all endpoints",
+        let detail = if path.ends_with('/') {
+            "the path ends with a slash: add the missing name or remove the slash"
+        } else {
+            "/v1/openapi.json lists all endpoints"
         };
         Self::new(Code::RouteNotFound, detail)
     }

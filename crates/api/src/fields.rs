@@ -50,9 +50,10 @@ pub(crate) fn invalid_field(error: &serde_path_to_error::Error<impl fmt::Display
     {
         // serde's path includes an unknown field, but ends at the parent of a missing one.
         let is_nested = error.path().iter().count() > usize::from(is_unknown);
-        return match is_nested {
-            true => Problem::malformed(field, error.to_string()),
-            false => Problem::malformed(field, &message),
+        return if is_nested {
+            Problem::malformed(field, error.to_string())
+        } else {
+            Problem::malformed(field, &message)
         };
     }
     let keys = error.path().iter().filter_map(|segment| match segment {

@@ -73,9 +73,10 @@ pub struct Route {
 impl Route {
     /// The size limit of its request body.
     pub fn request_bytes_max(&self) -> usize {
-        match self.is_large {
-            true => crate::import::IMPORT_REQUEST_BYTES_MAX,
-            false => trellis_types::limits::API_REQUEST_BYTES_MAX,
+        if self.is_large {
+            crate::import::IMPORT_REQUEST_BYTES_MAX
+        } else {
+            trellis_types::limits::API_REQUEST_BYTES_MAX
         }
     }
 }
@@ -147,14 +148,13 @@ impl<O: Operation> Request<O> {
     /// Encodes the request. Equal requests have equal encodings, which idempotent retries rely on.
     pub fn encode(&self) -> RawRequest {
         let mut values = self.path.values().into_iter();
-        let segments = O::ROUTE
-            .path
-            .split('/')
-            .map(|segment| match segment.starts_with('{') {
-                true => utf8_percent_encode(values.next().unwrap_or_default(), PERCENT_ENCODED)
-                    .to_string(),
-                false => segment.to_owned(),
-            });
+        let segments = O::ROUTE.path.split('/').map(|segment| {
+            if segment.starts_with('{') {
+                utf8_percent_encode(values.next().unwrap_or_default(), PERCENT_ENCODED).to_string()
+            } else {
+                segment.to_owned()
+            }
+        });
         let mut target = segments.collect::<Vec<_>>().join("/");
         let query = self.query.encode();
         if !query.is_empty() {
@@ -166,9 +166,10 @@ impl<O: Operation> Request<O> {
                 .clone()
                 .map(|key| (IDEMPOTENCY_KEY, key)),
         );
-        let body = match has_body::<O>() {
-            true => serde_json::to_vec(&self.body).unwrap_or_default().into(),
-            false => Bytes::new(),
+        let body = if has_body::<O>() {
+            serde_json::to_vec(&self.body).unwrap_or_default().into()
+        } else {
+            Bytes::new()
         };
         RawRequest {
             method: O::ROUTE.method,
@@ -189,9 +190,10 @@ impl<O: Operation> Request<O> {
         };
         Ok(Self {
             path: O::Path::decode(params)?,
-            precondition: match O::ROUTE.is_conditional {
-                true => Precondition::decode(&raw.headers)?,
-                false => Precondition::None,
+            precondition: if O::ROUTE.is_conditional {
+                Precondition::decode(&raw.headers)?
+            } else {
+                Precondition::None
             },
             query: O::Query::decode(raw.query())?,
             body: body()?,

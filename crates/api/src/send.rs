@@ -274,12 +274,13 @@ impl NewMessages {
             && key.or(dedup_id).is_none()
             && labels.is_none()
             && dedup.is_none();
-        match is_batch_only {
-            true => Ok(messages),
-            false => Err(Problem::contradiction(
+        if is_batch_only {
+            Ok(messages)
+        } else {
+            Err(Problem::contradiction(
                 "messages",
                 "`messages` cannot be combined with other fields: set them on each message",
-            )),
+            ))
         }
     }
 }

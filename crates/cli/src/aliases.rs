@@ -17,11 +17,14 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
             .any(|argument| argument.split('=').next() == Some(flag))
     };
     let (command, rest, dropped_flag): (&[&str], _, _) = match words {
-        ["consumer", "rotate-secret", rest @ ..] => match has_flag("--overlap") {
-            true => (&["webhooks", "rotate-secret"], rest, None),
-            // In the other syntax, the old secret stops signing immediately.
-            false => (&["webhooks", "rotate-secret", "--overlap=0"], rest, None),
-        },
+        ["consumer", "rotate-secret", rest @ ..] => {
+            if has_flag("--overlap") {
+                (&["webhooks", "rotate-secret"], rest, None)
+            } else {
+                // In the other syntax, the old secret stops signing immediately.
+                (&["webhooks", "rotate-secret", "--overlap=0"], rest, None)
+            }
+        }
         ["consumer", rest @ ..] if has_flag("--pull") => {
             (&["webhooks", "remove"], rest, Some("--pull"))
         }

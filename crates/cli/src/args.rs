@@ -107,9 +107,10 @@ impl CommonArgs {
         response: &Response<T>,
         format: impl FnOnce(T) -> String,
     ) -> Result<(), Failure> {
-        match self.json {
-            true => response.print(),
-            false => print(&format(response.parse()?)),
+        if self.json {
+            response.print()
+        } else {
+            print(&format(response.parse()?))
         }
         Ok(())
     }

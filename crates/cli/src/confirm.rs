@@ -43,9 +43,10 @@ pub fn accept_loss(warnings: &[String], confirm: &ConfirmArgs) -> Result<(), Fai
     for warning in warnings {
         let _ = writeln!(io::stderr(), "warning: {warning}");
     }
-    match warnings.is_empty() || confirm.yes || confirm.dry_run || !io::stdin().is_terminal() {
-        true => Ok(()),
-        false => prompt("Continue"),
+    if warnings.is_empty() || confirm.yes || confirm.dry_run || !io::stdin().is_terminal() {
+        Ok(())
+    } else {
+        prompt("Continue")
     }
 }
 
@@ -55,8 +56,9 @@ fn prompt(action: &str) -> Result<(), Failure> {
     let _ = write!(err, "{action}? [y/N] ").and_then(|()| err.flush());
     let mut line = String::new();
     let read = io::stdin().read_line(&mut line);
-    match read.is_ok() && matches!(line.trim(), "y" | "Y" | "yes") {
-        true => Ok(()),
-        false => Err(Failure::new(Exit::Failed, "cancelled; nothing was changed")),
+    if read.is_ok() && matches!(line.trim(), "y" | "Y" | "yes") {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Failed, "cancelled; nothing was changed"))
     }
 }

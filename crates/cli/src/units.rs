@@ -108,9 +108,10 @@ pub(crate) fn age(text: &str) -> Result<Limit<u32>, String> {
 pub(crate) fn rate(text: &str) -> Result<Limit<Rate>, String> {
     or_unlimited(text, |text| {
         let parsed = text.split_once('/').and_then(|(starts, per)| {
-            let per = match per.trim_start().starts_with(char::is_alphabetic) {
-                true => seconds(&format!("1{per}")),
-                false => seconds(per),
+            let per = if per.trim_start().starts_with(char::is_alphabetic) {
+                seconds(&format!("1{per}"))
+            } else {
+                seconds(per)
             };
             Some(Rate {
                 starts: starts.trim().parse().ok()?,

@@ -19,11 +19,12 @@ pub struct UnsupportedLevelError {
 impl UnsupportedLevelError {
     /// Fails if this binary does not support `level`.
     pub fn check(level: u32) -> Result<(), Self> {
-        match level > FEATURE_LEVEL {
-            true => Err(Self {
+        if level > FEATURE_LEVEL {
+            Err(Self {
                 cluster_level: level,
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 

@@ -140,11 +140,12 @@ impl RaftInbound {
 
     /// Returns openraft's handle, or UNAVAILABLE if Raft has not been started or has stopped.
     fn running_raft(&self) -> Result<&Raft<TypeConfig, StateMachine>, Status> {
-        match self.0.running.load(Ordering::Acquire) {
-            true => Ok(&self.0.raft),
-            false => Err(Status::unavailable(
+        if self.0.running.load(Ordering::Acquire) {
+            Ok(&self.0.raft)
+        } else {
+            Err(Status::unavailable(
                 "this node is not participating in Raft",
-            )),
+            ))
         }
     }
 
@@ -255,9 +256,10 @@ impl RaftInbound {
             // The append must be polled first, so that it precedes the state check in openraft's queue.
             biased;
             response = &mut append => Some(response),
-            log_matches = log_matches, if is_empty => match log_matches.map_err(stopped_status)? {
-                true => return Ok(encode_append_reply(Ok(previous), false)),
-                false => None,
+            log_matches = log_matches, if is_empty => if log_matches.map_err(stopped_status)? {
+                return Ok(encode_append_reply(Ok(previous), false))
+            } else {
+                None
             },
         };
         let response = match early_response {

@@ -47,9 +47,10 @@ pub(crate) fn routes() -> Router {
             name => format!("/dashboard/{name}"),
         };
         let handler = move |headers: HeaderMap| async move {
-            let content = match cfg!(debug_assertions) {
-                true => read_from_source_tree(name).map_or(Cow::Borrowed(*content), Cow::Owned),
-                false => Cow::Borrowed(*content),
+            let content = if cfg!(debug_assertions) {
+                read_from_source_tree(name).map_or(Cow::Borrowed(*content), Cow::Owned)
+            } else {
+                Cow::Borrowed(*content)
             };
             file_response(name, content, &headers)
         };
@@ -85,9 +86,10 @@ fn file_response(name: &str, content: Cow<'static, [u8]>, request_headers: &Head
         (header::ETAG, &etag),
     ];
     let cached_etag = request_headers.get(header::IF_NONE_MATCH);
-    match cached_etag.is_some_and(|cached_etag| cached_etag == etag.as_str()) {
-        true => (StatusCode::NOT_MODIFIED, headers).into_response(),
-        false => (headers, content).into_response(),
+    if cached_etag.is_some_and(|cached_etag| cached_etag == etag.as_str()) {
+        (StatusCode::NOT_MODIFIED, headers).into_response()
+    } else {
+        (headers, content).into_response()
     }
 }
 
@@ -102,9 +104,10 @@ mod tests {
             let entry = entry.expect("an entry");
             let file_name = entry.file_name().into_string().expect("a name");
             let path = format!("{prefix}{file_name}");
-            match entry.file_type().expect("a type").is_dir() {
-                true => collect_files(dir, &format!("{path}/"), found),
-                false => _ = found.insert(path),
+            if entry.file_type().expect("a type").is_dir() {
+                collect_files(dir, &format!("{path}/"), found)
+            } else {
+                _ = found.insert(path)
             }
         }
     }

@@ -156,9 +156,10 @@ pub(crate) async fn serve_connection(
     let mut server = http1::Builder::new();
     server
         .timer(TokioTimer::new())
-        .header_read_timeout(match connection.is_overflow {
-            true => OVERFLOW_HEAD_TIMEOUT,
-            false => HEAD_TIMEOUT,
+        .header_read_timeout(if connection.is_overflow {
+            OVERFLOW_HEAD_TIMEOUT
+        } else {
+            HEAD_TIMEOUT
         })
         .keep_alive(!connection.is_overflow)
         .max_buf_size(HEAD_BYTES_MAX)

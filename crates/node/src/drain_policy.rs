@@ -83,10 +83,10 @@ impl ClientDrain {
         if !activity.has_jobs && activity.unanswered == usize::from(refused.is_some()) {
             // The low byte of the ID gives each connection a fixed position within the spread.
             let offset = self.spread * u32::from(activity.id.0 as u8) / u32::from(u8::MAX);
-            return match quiet_for >= QUIET_PERIOD && now >= self.started_at + QUIET_PERIOD + offset
-            {
-                true => DrainAction::Close,
-                false => DrainAction::Wait,
+            return if quiet_for >= QUIET_PERIOD && now >= self.started_at + QUIET_PERIOD + offset {
+                DrainAction::Close
+            } else {
+                DrainAction::Wait
             };
         }
         match refused.and_then(refused_reserve_reply) {

@@ -178,10 +178,12 @@ impl Drop for Session {
         if let Some(routing) = &self.routing {
             return routing.send(RouterInput::Disconnected);
         }
-        self.context
-            .with_sessions(|table| match self.drop_is_disconnect {
-                true => table.disconnect(self.id),
-                false => table.abandon(self.id),
-            });
+        self.context.with_sessions(|table| {
+            if self.drop_is_disconnect {
+                table.disconnect(self.id)
+            } else {
+                table.abandon(self.id)
+            }
+        });
     }
 }

@@ -13,9 +13,10 @@ use trellis_types::NodeId;
 
 /// The idle time. It is an hour in optimized builds (`make soak`), and less in debug builds, where that would take a
 /// minute of real time.
-const IDLE: Duration = match cfg!(debug_assertions) {
-    true => Duration::from_secs(180),
-    false => Duration::from_secs(3_600),
+const IDLE: Duration = if cfg!(debug_assertions) {
+    Duration::from_secs(180)
+} else {
+    Duration::from_secs(3_600)
 };
 /// How late a timer may fire. On tokio's paused clock, only sleeps and timeouts take time.
 const LATENESS_MAX: Duration = Duration::from_millis(200);
@@ -152,9 +153,10 @@ async fn a_leader_that_has_received_no_ping_uses_the_estimates_of_its_voters() {
         let reached = idle.cluster.node(restarted).consensus.last_log();
         let end = idle.cluster.node(idle.leader).consensus.last_log();
         assert_eq!(end, last, "nothing was written meanwhile");
-        match reached == end {
-            true => Ok(()),
-            false => Err(format!("{reached:?} of {end:?}")),
+        if reached == end {
+            Ok(())
+        } else {
+            Err(format!("{reached:?} of {end:?}"))
         }
     })
     .await;

@@ -152,9 +152,12 @@ impl MetaRow {
 
     /// Returns the end of a retention period that began at `since`, extended by the pauses that overlap it.
     pub(crate) fn retention_end(&self, since: Timestamp, retention: Seconds) -> Timestamp {
-        let extend = |end: Timestamp, pause: &RetentionPause| match pause.from < end {
-            true => end.after_ms(pause.until.ms_since(pause.from.max(since))),
-            false => end,
+        let extend = |end: Timestamp, pause: &RetentionPause| {
+            if pause.from < end {
+                end.after_ms(pause.until.ms_since(pause.from.max(since)))
+            } else {
+                end
+            }
         };
         self.retention_pauses
             .iter()

@@ -78,9 +78,10 @@ impl DnsCache {
             return Ok(vec![literal]);
         }
         let (cached, mut lookup) = self.start_lookup(address);
-        let time_limit = match cached.is_empty() {
-            true => FIRST_LOOKUP_TIMEOUT,
-            false => CACHED_LOOKUP_TIMEOUT,
+        let time_limit = if cached.is_empty() {
+            FIRST_LOOKUP_TIMEOUT
+        } else {
+            CACHED_LOOKUP_TIMEOUT
         };
         let outcome = timeout(time_limit, lookup.wait_for(Option::is_some)).await;
         let reason = match outcome.map(|result| result.ok().and_then(|result| result.clone())) {

@@ -275,9 +275,10 @@ impl IdentityGuard {
             return Ok(());
         };
         // The receiver's boot ID is meaningful only if the request names this node.
-        let expected_boot_id = match to == Some(node) {
-            true => header_boot_id(TO_BOOT_ID_KEY),
-            false => BootId::UNKNOWN,
+        let expected_boot_id = if to == Some(node) {
+            header_boot_id(TO_BOOT_ID_KEY)
+        } else {
+            BootId::UNKNOWN
         };
         let boot_ids = self.identity.boot_ids();
         match boot_ids.check(from, header_boot_id(FROM_BOOT_ID_KEY), expected_boot_id) {

@@ -168,21 +168,21 @@ impl TlsNetwork {
                 .record(&format_args!("{from}: {reason}"))
         };
         // A connection that closes without sending data is not logged, because probes do that.
-        match starts_with_tls(&stream).await.ok()?? {
-            true => match self.0.tls.accept(stream).await {
+        if starts_with_tls(&stream).await.ok()?? {
+            match self.0.tls.accept(stream).await {
                 Ok(stream) => Some(PeerStream::new(stream)),
                 Err(HandshakeError { reason, .. }) => {
                     log_refusal(&reason);
                     None
                 }
-            },
-            false if self.0.required => {
-                log_refusal(
-                    &"the peer connected without TLS, but peer_tls is \"required\" on this node",
-                );
-                None
             }
-            false => Some(PeerStream::new(stream)),
+        } else if self.0.required {
+            log_refusal(
+                &"the peer connected without TLS, but peer_tls is \"required\" on this node",
+            );
+            None
+        } else {
+            Some(PeerStream::new(stream))
         }
     }
 }

@@ -160,15 +160,16 @@ impl LocalQueues {
 
     /// Pauses a queue or plain tube; 0 seconds resumes it.
     pub async fn pause(&self, queue: &TubeName, delay: Seconds) -> Result<(), Problem> {
-        match self
+        if self
             .execute(PauseTube {
                 tube: queue.clone(),
                 delay,
             })
             .await?
         {
-            true => Ok(()),
-            false => Err(Problem::no_queue(queue.as_str())),
+            Ok(())
+        } else {
+            Err(Problem::no_queue(queue.as_str()))
         }
     }
 

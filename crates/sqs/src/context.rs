@@ -81,9 +81,10 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn check_visible(&self, queue: &TubeName) -> Result<()> {
-        match self.may_look_up(queue) {
-            true => Ok(()),
-            false => self.check(Access::Read, queue),
+        if self.may_look_up(queue) {
+            Ok(())
+        } else {
+            self.check(Access::Read, queue)
         }
     }
 

@@ -248,9 +248,10 @@ impl Frontend {
             error = revoked, if caller.has_token() => return Err(error),
         };
         let deliverable = async {
-            let permit = match is_query(headers) {
-                true => reserve_for_xml(&cx, body, &response).await?,
-                false => Permit::default(),
+            let permit = if is_query(headers) {
+                reserve_for_xml(&cx, body, &response).await?
+            } else {
+                Permit::default()
             };
             // The key may have been revoked since the last periodic check.
             if caller.is_stale() {
@@ -278,10 +279,11 @@ impl Frontend {
         let current = self
             .authenticate(caller.endpoints(), request, admitted.arrived)
             .await?;
-        match current.caller.has_same_permissions(caller) {
-            true => Ok(()),
-            false => Err(Kind::ServiceUnavailable
-                .error("the permissions of the access key have changed: retry the request")),
+        if current.caller.has_same_permissions(caller) {
+            Ok(())
+        } else {
+            Err(Kind::ServiceUnavailable
+                .error("the permissions of the access key have changed: retry the request"))
         }
     }
 
@@ -327,9 +329,10 @@ impl Frontend {
         if let Ok(id) = HeaderValue::try_from(&id) {
             response.headers_mut().insert(REQUEST_ID_HEADER, id);
         }
-        match is_query(request) {
-            true => query::xml::from_json(action, &id, response),
-            false => response,
+        if is_query(request) {
+            query::xml::from_json(action, &id, response)
+        } else {
+            response
         }
     }
 }

@@ -15,9 +15,10 @@ pub(crate) struct Identity {
 /// Names the caller by its access key's name. The key ID is part of the secret, so it never appears in a response.
 pub(crate) async fn of_caller(cx: &Context<'_>, _: IgnoredAny) -> Result<Identity> {
     let account = cx.endpoint.account.clone();
-    let name = match cx.caller.has_token() {
-        true => cx.caller.name(),
-        false => "anonymous",
+    let name = if cx.caller.has_token() {
+        cx.caller.name()
+    } else {
+        "anonymous"
     };
     Ok(Identity {
         arn: format!("arn:aws:iam::{account}:user/{name}"),

@@ -37,9 +37,10 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     // A member that is null counts as absent. Few clients send one, so only a request that fails is parsed twice.
     let parsed = serde_json::from_slice(body).or_else(|error| {
         let mut request = serde_json::from_slice(body).unwrap_or_default();
-        match remove_nulls(&mut request) {
-            true => serde_json::from_value(request),
-            false => Err(error),
+        if remove_nulls(&mut request) {
+            serde_json::from_value(request)
+        } else {
+            Err(error)
         }
     });
     parsed.map_err(|error| {

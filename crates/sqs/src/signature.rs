@@ -160,12 +160,13 @@ impl<'a> Authorization<'a> {
     }
 
     pub(crate) fn check_service(&self, action: Action) -> Result<()> {
-        match self.credential_part(3) == action.service() {
-            true => Ok(()),
-            false => Err(mismatch(&format!(
+        if self.credential_part(3) == action.service() {
+            Ok(())
+        } else {
+            Err(mismatch(&format!(
                 "the signature must be for the service {}",
                 action.service()
-            ))),
+            )))
         }
     }
 

@@ -176,9 +176,10 @@ impl OfflineReplica {
             (position.term, position.index + 1)
                 == (self.last_position.term, self.last_position.index)
         });
-        match is_last_write && membership.members.len() == 1 {
-            true => self.end_quarantine(),
-            false => Ok(()),
+        if is_last_write && membership.members.len() == 1 {
+            self.end_quarantine()
+        } else {
+            Ok(())
         }
     }
 

@@ -83,9 +83,10 @@ pub(crate) fn open_error(error: Error) -> io::Error {
         ErrorKind::IOError => unreadable.iter().any(|text| error.as_ref().contains(text)),
         _ => false,
     };
-    match is_damage {
-        true => io::Error::new(io::ErrorKind::InvalidData, error.into_string()),
-        false => io_error(error),
+    if is_damage {
+        io::Error::new(io::ErrorKind::InvalidData, error.into_string())
+    } else {
+        io_error(error)
     }
 }
 

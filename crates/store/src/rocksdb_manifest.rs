@@ -126,9 +126,10 @@ fn classify_end(manifest: &[u8]) -> ManifestEnd {
     if rest.iter().all(|byte| *byte == 0) {
         // The rest is unused, preallocated space. RocksDB rejects that only where it expects the next fragment of an
         // edit.
-        return match within_edit && !rest.is_empty() {
-            true => ManifestEnd::TornBatch(offset),
-            false => ManifestEnd::Normal,
+        return if within_edit && !rest.is_empty() {
+            ManifestEnd::TornBatch(offset)
+        } else {
+            ManifestEnd::Normal
         };
     }
     let remaining = manifest
@@ -144,9 +145,10 @@ fn classify_end(manifest: &[u8]) -> ManifestEnd {
     let has_valid_record = is_valid_except_for_header(manifest, offset)
         || valid_record_end(manifest, next_block).is_some()
         || (offset + 1..manifest.len()).any(|start| valid_record_end(manifest, start).is_some());
-    match has_valid_record {
-        true => ManifestEnd::Damaged(offset),
-        false => ManifestEnd::Normal,
+    if has_valid_record {
+        ManifestEnd::Damaged(offset)
+    } else {
+        ManifestEnd::Normal
     }
 }
 

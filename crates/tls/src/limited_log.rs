@@ -71,9 +71,12 @@ impl RateLimitedLog {
 /// Escapes control characters and truncates `text`. It may quote a client, which must not be able to forge log lines,
 /// control a terminal or fill the log.
 fn sanitize(text: &str) -> String {
-    let escaped = |c: char| match c.is_control() {
-        true => c.escape_default().to_string(),
-        false => c.to_string(),
+    let escaped = |c: char| {
+        if c.is_control() {
+            c.escape_default().to_string()
+        } else {
+            c.to_string()
+        }
     };
     text.chars().take(REASON_CHARS_MAX).map(escaped).collect()
 }

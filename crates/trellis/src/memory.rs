@@ -92,9 +92,10 @@ fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<u64> {
         mount_root => cgroup.path.strip_prefix(mount_root).unwrap_or_default(),
     };
     let dir = mount_point.join(relative_path.trim_start_matches('/'));
-    let files: &[&str] = match cgroup.is_unified {
-        true => &["memory.max", "memory.high"],
-        false => &["memory.limit_in_bytes"],
+    let files: &[&str] = if cgroup.is_unified {
+        &["memory.max", "memory.high"]
+    } else {
+        &["memory.limit_in_bytes"]
     };
     let dirs = dir
         .ancestors()

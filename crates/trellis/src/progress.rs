@@ -37,9 +37,10 @@ impl Progress {
         self.updated_at = Instant::now();
         let line = line(self.started_at.elapsed().as_secs_f64());
         // A closed standard error must not stop the command.
-        let _ = match self.is_terminal {
-            true => write!(stderr(), "{CLEAR_LINE}{line}"),
-            false => writeln!(stderr(), "{line}"),
+        let _ = if self.is_terminal {
+            write!(stderr(), "{CLEAR_LINE}{line}")
+        } else {
+            writeln!(stderr(), "{line}")
         };
     }
 

@@ -50,9 +50,10 @@ impl GroupMap {
 
     /// Returns `None` for a name that is in no group, such as a proxy that forwards to any node.
     pub(crate) fn group_of(&self, node: &str) -> Option<GroupId> {
-        match self.is_sharded() {
-            true => self.node_groups.get(node).copied(),
-            false => Some(GroupId(0)),
+        if self.is_sharded() {
+            self.node_groups.get(node).copied()
+        } else {
+            Some(GroupId(0))
         }
     }
 

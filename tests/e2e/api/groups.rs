@@ -654,9 +654,10 @@ fn check_loss_of_a_group(cluster: &Cluster) {
 fn complete_list(client: User<'_>, path: &str) -> Value {
     wait_until("a list from both groups", || {
         let list = client.expect_ok("GET", path, Value::Null);
-        match list["silent_groups"].is_null() {
-            true => Ok(list),
-            false => Err(list),
+        if list["silent_groups"].is_null() {
+            Ok(list)
+        } else {
+            Err(list)
         }
     })
 }

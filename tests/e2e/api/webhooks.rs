@@ -204,9 +204,10 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
     send(&cluster, follower, "no", 2);
     let stopped = wait_until("deliveries to stop", || {
         let queue = expect_ok(&cluster, follower, "GET", "/v1/queues/no", &Value::Null);
-        match queue["consumer"]["stopped"].is_string() {
-            true => Ok(queue),
-            false => Err(queue),
+        if queue["consumer"]["stopped"].is_string() {
+            Ok(queue)
+        } else {
+            Err(queue)
         }
     });
     assert_eq!(stopped["buried"], 1, "{stopped}");

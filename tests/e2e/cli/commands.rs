@@ -81,9 +81,10 @@ fn a_stopped_webhook_is_shown_with_its_url() {
     shell.ok("queues send q 1");
     let webhooks = wait_until("the webhook to stop", || {
         let webhooks = shell.ok("webhooks list --json").json()["webhooks"].take();
-        match webhooks[0]["stopped"].is_string() {
-            true => Ok(webhooks),
-            false => Err(webhooks),
+        if webhooks[0]["stopped"].is_string() {
+            Ok(webhooks)
+        } else {
+            Err(webhooks)
         }
     });
     assert_eq!(webhooks.as_array().map(Vec::len), Some(1));

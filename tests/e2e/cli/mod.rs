@@ -130,9 +130,10 @@ impl Shell {
     /// argument in single quotes.
     fn start(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
         self.command(&binary(), input.as_ref())
-            .args(match line.contains(" '") {
-                true => shlex::split(line).expect("balanced quotes"),
-                false => line.split(' ').map(str::to_owned).collect(),
+            .args(if line.contains(" '") {
+                shlex::split(line).expect("balanced quotes")
+            } else {
+                line.split(' ').map(str::to_owned).collect()
             })
             .spawn()
             .expect("it starts")

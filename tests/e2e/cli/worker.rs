@@ -63,9 +63,10 @@ fn a_worker_repeats_every_kind_of_request_after_a_proxy_error() {
     let proxy = Mock::start(move |_| {
         // Every other request fails, starting with the worker's initial check of the queue.
         is_down = !is_down;
-        match is_down {
-            true => (502, "<h1>no backend</h1>".to_owned()),
-            false => (200, pulled.clone()),
+        if is_down {
+            (502, "<h1>no backend</h1>".to_owned())
+        } else {
+            (200, pulled.clone())
         }
     });
     let _worker = shell.spawn(&format!(

@@ -159,9 +159,10 @@ fn the_upgrade_check_reports_each_lost_node_and_recovery_is_repeatable() {
         wait_until("the expected number of reachable voters", || {
             let status = nodes.status(0);
             let members = status["members"].as_array().into_iter().flatten();
-            match members.filter(|member| member["present"] == true).count() == count {
-                true => Ok(()),
-                false => Err(status),
+            if members.filter(|member| member["present"] == true).count() == count {
+                Ok(())
+            } else {
+                Err(status)
             }
         });
     };

@@ -221,9 +221,10 @@ fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
     wait_until("the placement to finish", || {
         let (version, rules) = rules(&cluster, follower);
         thread::sleep(Duration::from_millis(2_500));
-        match rules.contains(r#""placing":true"#) || self::rules(&cluster, follower).0 != version {
-            true => Err((version, rules)),
-            false => Ok(()),
+        if rules.contains(r#""placing":true"#) || self::rules(&cluster, follower).0 != version {
+            Err((version, rules))
+        } else {
+            Ok(())
         }
     });
     let placed = place(&cluster, follower, "late*", "1");

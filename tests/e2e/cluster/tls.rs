@@ -92,9 +92,10 @@ fn a_cluster_switches_to_tls_under_load() {
                 "both" => hint.starts_with("all nodes use TLS"),
                 _ => hint.is_empty(),
             };
-            match hint_matches && members.iter().all(|member| member["peer_tls"] == mode) {
-                true => Ok(()),
-                false => Err(status),
+            if hint_matches && members.iter().all(|member| member["peer_tls"] == mode) {
+                Ok(())
+            } else {
+                Err(status)
             }
         });
     }

@@ -102,9 +102,10 @@ fn trellis(binary: &Path, api: SocketAddr, line: &str) -> Result<Value, String> 
         .stdin(Stdio::null())
         .output()
         .expect("the command starts");
-    match output.status.success() {
-        true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    if output.status.success() {
+        Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 

@@ -242,9 +242,10 @@ fn with_shards_a_session_is_resumed_if_its_jobs_are_in_the_shard_of_its_node() {
             let proxy = start();
             let mut worker = client(proxy.address, tube);
             let stats = worker.statistics(&Request::Stats).expect("statistics");
-            match stats["trellis-node"] == first {
-                true => Ok((proxy, worker)),
-                false => Err(stats),
+            if stats["trellis-node"] == first {
+                Ok((proxy, worker))
+            } else {
+                Err(stats)
             }
         });
         let job = put_and_reserve(&mut worker);

@@ -258,9 +258,10 @@ impl Cluster {
                     (*node.consensus.applied().borrow(), digest)
                 })
                 .collect();
-            match states.windows(2).all(|pair| pair[0] == pair[1]) {
-                true => Ok(()),
-                false => Err(format!("(applied, digest): {states:?}")),
+            if states.windows(2).all(|pair| pair[0] == pair[1]) {
+                Ok(())
+            } else {
+                Err(format!("(applied, digest): {states:?}"))
             }
         })
         .await;

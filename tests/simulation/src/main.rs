@@ -127,9 +127,10 @@ fn main() -> ExitCode {
             traces,
         } => run_mutations(seed, seconds, traces),
     };
-    match passed {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 
@@ -165,9 +166,10 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
             keep_going: args.all,
             results: args.results,
         };
-        return match run_series(&series) {
-            true => ExitCode::SUCCESS,
-            false => ExitCode::FAILURE,
+        return if run_series(&series) {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
         };
     }
     let seed = args.seed.unwrap_or(1);

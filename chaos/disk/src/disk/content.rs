@@ -270,9 +270,10 @@ impl FileContent {
     /// data, the end is rounded down to a sector boundary.
     fn torn_write_len(&self, offset: u64, len: usize) -> usize {
         let end = offset + len as u64;
-        match end <= self.synced_size {
-            true => (end / SECTOR_BYTES * SECTOR_BYTES).saturating_sub(offset) as usize,
-            false => len,
+        if end <= self.synced_size {
+            (end / SECTOR_BYTES * SECTOR_BYTES).saturating_sub(offset) as usize
+        } else {
+            len
         }
     }
 

@@ -230,9 +230,10 @@ impl Disk {
 
     /// Fails with `EIO` unless the handle is still open. This rejects handles from before a power cut.
     pub fn check_handle(&self, handle: u64) -> Result<(), Errno> {
-        match self.open_handles.contains_key(&handle) {
-            true => Ok(()),
-            false => Err(Errno::EIO),
+        if self.open_handles.contains_key(&handle) {
+            Ok(())
+        } else {
+            Err(Errno::EIO)
         }
     }
 

@@ -222,9 +222,10 @@ impl Outbox {
         let written = SCRATCH.with_borrow_mut(|scratch| {
             scratch.clear();
             encode(&mut state, scratch);
-            let written = match state.buffer.defer_write(scratch) {
-                true => None,
-                false => Some(state.buffer.flush_with(scratch)),
+            let written = if state.buffer.defer_write(scratch) {
+                None
+            } else {
+                Some(state.buffer.flush_with(scratch))
             };
             if scratch.capacity() > SCRATCH_BYTES_MAX {
                 *scratch = BytesMut::new();

@@ -419,9 +419,10 @@ impl<B: NodeHandle> Reader<'_, B> {
             match self.socket.try_read_buf(buffer) {
                 Ok(count) => {
                     if count >= self.read_bytes {
-                        self.read_bytes = match self.input_budget.budget().is_half_used() {
-                            true => READ_BYTES_MIN,
-                            false => (self.read_bytes * 2).min(READ_BYTES_MAX),
+                        self.read_bytes = if self.input_budget.budget().is_half_used() {
+                            READ_BYTES_MIN
+                        } else {
+                            (self.read_bytes * 2).min(READ_BYTES_MAX)
                         };
                     }
                     // After a short read of a body, the next read waits anyway. A waiting task also frees its buffer

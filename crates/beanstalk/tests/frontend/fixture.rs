@@ -241,9 +241,10 @@ impl Fixture {
 }
 
 fn pinned_body(body: Bytes, on_disk: bool) -> trellis_node::PinnedBody {
-    match on_disk {
-        false => trellis_node::PinnedBody::from_bytes(body),
-        true => trellis_node::PinnedBody::from_source(body.len() as u32, DiskBody(body)),
+    if on_disk {
+        trellis_node::PinnedBody::from_source(body.len() as u32, DiskBody(body))
+    } else {
+        trellis_node::PinnedBody::from_bytes(body)
     }
 }
 

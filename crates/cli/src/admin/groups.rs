@@ -60,9 +60,10 @@ pub fn run(command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List { admin, json } => {
             let groups = admin.connect()?.get("/v1/groups")?.into_result()?;
-            print(&match json {
-                true => format!("{groups:#}\n"),
-                false => format_groups(&groups),
+            print(&if json {
+                format!("{groups:#}\n")
+            } else {
+                format_groups(&groups)
             });
             Ok(())
         }
@@ -112,9 +113,10 @@ fn format_groups(groups: &Value) -> String {
     let mut text = String::new();
     let all = groups["groups"].as_array();
     for group in all.into_iter().flatten() {
-        let marker = match group["group"] == groups["group"] {
-            true => "  (this node's group)",
-            false => "",
+        let marker = if group["group"] == groups["group"] {
+            "  (this node's group)"
+        } else {
+            ""
         };
         let addresses = list(&group["addresses"]).join(", ");
         text += &format!("group {}  {addresses}{marker}\n", group["group"]);
@@ -122,9 +124,10 @@ fn format_groups(groups: &Value) -> String {
     let rules = groups["rules"].as_array();
     for rule in rules.into_iter().flatten() {
         let pattern = rule["pattern"].as_str().unwrap_or_default();
-        let state = match rule["placing"] == true {
-            true => "  (being placed)",
-            false => "",
+        let state = if rule["placing"] == true {
+            "  (being placed)"
+        } else {
+            ""
         };
         text += &format!(
             "{pattern}  →  {}{state}\n",

@@ -192,9 +192,10 @@ fn next_step(nodes: &BTreeMap<u64, NumberedNode>, voter_count: usize) -> Step {
         (Some(number), Some((lowest_number, node))) => {
             let name = renumbered(&node.name, *lowest_number, number);
             // If the address cannot be derived from the name, the node must join by itself.
-            match node.address.contains(&node.name) {
-                true => Step::Invite(name.clone(), node.address.replace(&node.name, &name)),
-                false => Step::Wait(name),
+            if node.address.contains(&node.name) {
+                Step::Invite(name.clone(), node.address.replace(&node.name, &name))
+            } else {
+                Step::Wait(name)
             }
         }
         _ => Step::Done,

@@ -203,9 +203,10 @@ impl Status {
         let (mut stopped, mut present, mut remaining) = (Vec::new(), 0, 0);
         for voter in self.voters() {
             present += usize::from(voter.present);
-            match ordinal(&voter.name)? < replicas {
-                true => remaining += usize::from(voter.present),
-                false => stopped.push(voter.name.as_str()),
+            if ordinal(&voter.name)? < replicas {
+                remaining += usize::from(voter.present)
+            } else {
+                stopped.push(voter.name.as_str())
             }
         }
         if stopped.is_empty() {

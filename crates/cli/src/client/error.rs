@@ -57,11 +57,11 @@ impl ClientError {
 
     /// Converts the error of a write request, and adds a warning to the message if the write may have taken effect.
     pub fn into_write_failure(self) -> Failure {
-        match self.is_uncertain() {
-            true => self
-                .failure
-                .context("the change may or may not have been applied"),
-            false => self.failure,
+        if self.is_uncertain() {
+            self.failure
+                .context("the change may or may not have been applied")
+        } else {
+            self.failure
         }
     }
 }

@@ -70,9 +70,10 @@ impl Client {
             return Err(Failure::new(Exit::Usage, "the node address is empty"));
         }
         let token = read_token(credentials)?;
-        let tls = match addresses(list).any(|address| address.starts_with("https://")) {
-            true => tls_config(credentials.ca.as_deref())?,
-            false => TlsConfig::default(),
+        let tls = if addresses(list).any(|address| address.starts_with("https://")) {
+            tls_config(credentials.ca.as_deref())?
+        } else {
+            TlsConfig::default()
         };
         Ok(Self {
             token,

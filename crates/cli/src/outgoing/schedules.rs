@@ -123,11 +123,12 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
     if args.name.is_none() && !args.common.json {
         print(&format!("the schedule is named {name}\n"));
     }
-    args.common.print(&response, |schedule| match has_secret {
-        true => {
+    args.common.print(&response, |schedule| {
+        if has_secret {
             format_secret(schedule.secret.as_deref(), &schedule.queue) + &format_next_runs(schedule)
+        } else {
+            format_next_runs(schedule)
         }
-        false => format_next_runs(schedule),
     })?;
     if has_secret && response.parse()?.secret.is_some() {
         check_secret_printed()?;
@@ -137,17 +138,19 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
 
 /// The next run times in the schedule's zone, so that they match its cron expression.
 fn next_times(schedule: &Schedule) -> &[String] {
-    match schedule.next_local.is_empty() {
-        true => &schedule.next,
-        false => &schedule.next_local,
+    if schedule.next_local.is_empty() {
+        &schedule.next
+    } else {
+        &schedule.next_local
     }
 }
 
 fn format_next_runs(schedule: Schedule) -> String {
     let (queue, next) = (&schedule.queue, next_times(&schedule));
-    match next.is_empty() {
-        true => format!("no further messages will be sent to {queue}\n"),
-        false => format!("next messages to {queue}:\n  {}\n", next.join("\n  ")),
+    if next.is_empty() {
+        format!("no further messages will be sent to {queue}\n")
+    } else {
+        format!("next messages to {queue}:\n  {}\n", next.join("\n  "))
     }
 }
 

@@ -107,9 +107,10 @@ fn normalize_consumer_field(key: &str, value: Value) -> Result<Value, String> {
                 .into_iter()
                 .map(|(name, value)| (name.to_ascii_lowercase(), value))
                 .collect();
-            match headers.len() == count {
-                true => Ok(headers.into()),
-                false => Err("a name is given twice".to_owned()),
+            if headers.len() == count {
+                Ok(headers.into())
+            } else {
+                Err("a name is given twice".to_owned())
             }
         }
         ("headers", _) => Err("expected a table of strings".to_owned()),

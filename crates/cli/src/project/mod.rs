@@ -54,9 +54,10 @@ pub struct ApplyArgs {
 /// The whole file is validated before the first change. An interrupted run reports the changes that it applied.
 pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     let bytes = read(&args.file)?;
-    let path = match args.file == Path::new("-") {
-        true => "standard input".to_owned(),
-        false => args.file.display().to_string(),
+    let path = if args.file == Path::new("-") {
+        "standard input".to_owned()
+    } else {
+        args.file.display().to_string()
     };
     let project = Project::read(&path, &bytes, args.environment.as_deref())?;
     for warning in &project.warnings {
@@ -87,10 +88,13 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     let changes = steps.clone().filter(is_change).count();
     let unchanged = steps.count() - changes;
     let stop = interrupt_flag()?;
-    let proceed = || match stop.load(Ordering::SeqCst) {
-        true => Err(Failure::new(Exit::Temporary, "interrupted")),
-        // A further step could create a secret that cannot be shown.
-        false => check_printed().map(|()| !dry_run),
+    let proceed = || {
+        if stop.load(Ordering::SeqCst) {
+            Err(Failure::new(Exit::Temporary, "interrupted"))
+        } else {
+            // A further step could create a secret that cannot be shown.
+            check_printed().map(|()| !dry_run)
+        }
     };
     let (mut queues, mut schedules) = (Vec::new(), Vec::new());
     let apply = || -> Result<(), Failure> {
@@ -137,9 +141,10 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
             .try_for_each(Step::check_secret_printed)?;
     }
     result?;
-    print_text(match dry_run {
-        true => format!("dry run: {changes} to change, {unchanged} unchanged\n"),
-        false => format!("{changes} changed, {unchanged} unchanged\n"),
+    print_text(if dry_run {
+        format!("dry run: {changes} to change, {unchanged} unchanged\n")
+    } else {
+        format!("{changes} changed, {unchanged} unchanged\n")
     });
     Ok(())
 }
@@ -156,15 +161,17 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
             format!("cannot use --file {} ({reason})", path.display()),
         )
     };
-    let input: Box<dyn Read> = match path == Path::new("-") {
-        true => Box::new(io::stdin()),
-        false => Box::new(File::open(path).map_err(|error| invalid(&error))?),
+    let input: Box<dyn Read> = if path == Path::new("-") {
+        Box::new(io::stdin())
+    } else {
+        Box::new(File::open(path).map_err(|error| invalid(&error))?)
     };
     let mut bytes = Vec::new();
     let read = input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
     read.map_err(|error| invalid(&error))?;
-    match bytes.len() as u64 > FILE_BYTES_MAX {
-        true => Err(invalid(&"a project file must not exceed 1 MiB")),
-        false => Ok(bytes),
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        Err(invalid(&"a project file must not exceed 1 MiB"))
+    } else {
+        Ok(bytes)
     }
 }

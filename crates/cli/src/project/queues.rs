@@ -173,11 +173,14 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
     if let Some(consumer) = consumer {
         let is_webhook = consumer.kind == ConsumerKind::Url;
         let result = client.call(&PutConsumer::request(name.clone(), consumer));
-        let response = result.map_err(|error| match is_set {
-            true => error
-                .into_write_failure()
-                .context("the settings were applied, then setting the consumer failed"),
-            false => error.into_write_failure(),
+        let response = result.map_err(|error| {
+            if is_set {
+                error
+                    .into_write_failure()
+                    .context("the settings were applied, then setting the consumer failed")
+            } else {
+                error.into_write_failure()
+            }
         })?;
         step.secret = response.parse()?.secret;
         // Setting a webhook gives an unlimited queue a default concurrency. Remove that if the file declares

@@ -116,12 +116,13 @@ pub(super) fn plan(
         Err(error) => return Err(error),
     }
     let webhook_queue = format!("{SCHEDULE_QUEUE_PREFIX}{name}");
-    let url = match current.is_some() && request.body.url.is_some() {
-        true => client
+    let url = if current.is_some() && request.body.url.is_some() {
+        client
             .queue(&webhook_queue)?
             .and_then(|queue| queue.consumer)
-            .map(|existing| existing.url),
-        false => None,
+            .map(|existing| existing.url)
+    } else {
+        None
     };
     let current = current.map(|schedule| CurrentSchedule { schedule, url });
     let step = Step::diff(name, desired, &to_value(current).map_err(invalid_response)?);

@@ -131,9 +131,10 @@ pub(super) fn retry_delayed(
         let request = ListMessages::request(name.clone(), ()).with_query(query.clone());
         let page = client.call(&request)?.parse()?;
         for message in page.messages {
-            match include_scheduled || message.attempt > 0 {
-                true => ids.push(message.id),
-                false => scheduled += 1,
+            if include_scheduled || message.attempt > 0 {
+                ids.push(message.id)
+            } else {
+                scheduled += 1
             }
         }
         query.cursor = page.next;
@@ -169,12 +170,13 @@ fn selection_for(filter: &FilterArgs) -> Result<NewSelection, Failure> {
 
 /// Adds the progress so far to the error of an action that takes several requests.
 pub(super) fn partial_failure(error: ClientError, done: u64, total: u64) -> Failure {
-    match done > 0 || error.is_uncertain() {
-        true => error.failure.context(format!(
+    if done > 0 || error.is_uncertain() {
+        error.failure.context(format!(
             "stopped after at least {done} of {}",
             message_count(total)
-        )),
-        false => error.failure,
+        ))
+    } else {
+        error.failure
     }
 }
 
@@ -220,14 +222,15 @@ impl BulkAction<'_> {
     ) -> Result<(), Failure> {
         let total = ids.len() as u64;
         if confirm.dry_run {
-            print(&match common.json {
-                true => format!("{}\n", json!({ "count": total })),
-                false => format!(
+            print(&if common.json {
+                format!("{}\n", json!({ "count": total }))
+            } else {
+                format!(
                     "would {} {} of {name}{}\n",
                     self.prefix,
                     message_count(total),
                     self.suffix
-                ),
+                )
             });
             return Ok(());
         }
@@ -316,9 +319,10 @@ impl BulkAction<'_> {
         confirm: &ConfirmArgs,
         common: &CommonArgs,
     ) -> Result<(), Failure> {
-        match ids.is_empty() {
-            true => self.apply_to_selection(queue, selection, confirm, common),
-            false => self.apply_to_ids(queue, ids, confirm, common),
+        if ids.is_empty() {
+            self.apply_to_selection(queue, selection, confirm, common)
+        } else {
+            self.apply_to_ids(queue, ids, confirm, common)
         }
     }
 
@@ -379,9 +383,10 @@ impl BulkAction<'_> {
             message_count(count),
             self.suffix
         );
-        print(&match common.json {
-            true => format!("{}\n", json!({ "count": count })),
-            false => format!("would {description}\n{}", message_table(&affected)),
+        print(&if common.json {
+            format!("{}\n", json!({ "count": count }))
+        } else {
+            format!("would {description}\n{}", message_table(&affected))
         });
         Ok(())
     }
@@ -453,9 +458,10 @@ impl BulkAction<'_> {
             0 => String::new(),
             skipped => format!("; {skipped} skipped (changed in the meantime or not eligible)"),
         };
-        print(&match common.json {
-            true => format!("{}\n", json!({ "done": done })),
-            false => format!("{}: {}{skipped}\n", self.past_tense, message_count(done)),
+        print(&if common.json {
+            format!("{}\n", json!({ "done": done }))
+        } else {
+            format!("{}: {}{skipped}\n", self.past_tense, message_count(done))
         });
     }
 }

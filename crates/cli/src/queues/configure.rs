@@ -202,13 +202,14 @@ impl<'a> Plan<'a> {
                 "discards": queue.impact.discards,
                 "discards_history": queue.impact.discards_history,
             });
-            print(&match common.json {
-                true => format!("{report}\n"),
-                false => format!(
+            print(&if common.json {
+                format!("{report}\n")
+            } else {
+                format!(
                     "{} would be {}\n",
                     queue.name,
                     self.describe(queue, &requested)
-                ),
+                )
             });
         }
     }
@@ -281,9 +282,10 @@ impl<'a> Plan<'a> {
     /// dead-letter queue that is still `unused`. The error says which changes were already made.
     fn on_write_failed(&self, error: ClientError, done: usize, unused: Option<&str>) -> Failure {
         let name = &self.queues[done].name;
-        let mut failure = match error.has_code(Code::Conflict) && self.only_new {
-            true => already_exists_error(name),
-            false => error.into_write_failure().context(name),
+        let mut failure = if error.has_code(Code::Conflict) && self.only_new {
+            already_exists_error(name)
+        } else {
+            error.into_write_failure().context(name)
         };
         // Deleting is safe even if the write took effect, because the cluster does not delete a queue that is in use or
         // has messages.

@@ -78,8 +78,9 @@ fn settle(queue: &str, outcomes: Settle, common: &CommonArgs) -> Result<(), Fail
     if common.json {
         response.print();
     }
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(Exit::Failed, errors.join("; "))),
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Failed, errors.join("; ")))
     }
 }

@@ -117,9 +117,10 @@ pub(super) fn dead_letters(
         found.messages.retain(|message| message.died.is_some());
         found.next = found.next.map(|next| format!("{HELD_CURSOR}{next}"));
     }
-    print(&match common.json {
-        true => serde_json::to_string_pretty(&found).unwrap_or_default() + "\n",
-        false => format_dead_letters(&found, queue, matching),
+    print(&if common.json {
+        serde_json::to_string_pretty(&found).unwrap_or_default() + "\n"
+    } else {
+        format_dead_letters(&found, queue, matching)
     });
     Ok(())
 }
@@ -179,9 +180,10 @@ fn format_state(message: &Message) -> String {
 }
 
 fn last_error(message: &Message) -> String {
-    match message.error.is_empty() {
-        true => "-".to_owned(),
-        false => one_line(&message.error),
+    if message.error.is_empty() {
+        "-".to_owned()
+    } else {
+        one_line(&message.error)
     }
 }
 

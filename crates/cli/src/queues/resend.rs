@@ -70,9 +70,10 @@ fn preview(client: &Client, queue: &TubeName, id: &str, args: &ResendArgs) -> Re
         );
         return Err(Failure::new(Exit::Failed, reason));
     }
-    print(&match args.common.json {
-        true => format!("{}\n", json!({ "count": 1 })),
-        false => format!("would send {id} again\n"),
+    print(&if args.common.json {
+        format!("{}\n", json!({ "count": 1 }))
+    } else {
+        format!("would send {id} again\n")
     });
     Ok(())
 }

@@ -84,9 +84,10 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
         }
     };
     // The results are serialized directly, because a `Value` would round long numbers in a body.
-    print(&match args.common.json {
-        true => json.unwrap_or_default() + "\n",
-        false => text,
+    print(&if args.common.json {
+        json.unwrap_or_default() + "\n"
+    } else {
+        text
     });
     Ok(())
 }
@@ -187,9 +188,12 @@ fn format_results(
     }
     text += coverage;
     // The cursor of several queues contains a name, which may have characters that a shell interprets.
-    text.extend(next.map(|next| match next.contains(':') {
-        true => format!("next page: --cursor '{next}'\n"),
-        false => format!("next page: --cursor {next}\n"),
+    text.extend(next.map(|next| {
+        if next.contains(':') {
+            format!("next page: --cursor '{next}'\n")
+        } else {
+            format!("next page: --cursor {next}\n")
+        }
     }));
     text
 }

@@ -75,13 +75,14 @@ fn invalid_input(reason: impl fmt::Display) -> Failure {
 impl<'a> Body<'a> {
     fn json(text: &'a str, line: usize) -> Result<Self, Failure> {
         let json = serde_json::from_str(text).map_err(|error| {
-            let hint = match text.trim_start().starts_with(['{', '[']) {
-                true if error.is_eof() => "; --lines needs one complete value per line (jq -c)",
-                true if text.contains('\r') && !text.contains('\n') => {
-                    "; lines must end with LF or CRLF, not CR"
-                }
-                true => "",
-                false => "; strings must be quoted: '\"hello\"'",
+            let hint = if !text.trim_start().starts_with(['{', '[']) {
+                "; strings must be quoted: '\"hello\"'"
+            } else if error.is_eof() {
+                "; --lines needs one complete value per line (jq -c)"
+            } else if text.contains('\r') && !text.contains('\n') {
+                "; lines must end with LF or CRLF, not CR"
+            } else {
+                ""
             };
             let reason = format!("the message is not valid JSON ({error}){hint}");
             Failure::new(Exit::Usage, reason)
@@ -212,9 +213,10 @@ impl<'a> Sender<'a> {
                 return Err(Failure::new(Exit::Temporary, "interrupted").context(unsent));
             }
             check_printed().map_err(|failure| failure.context(&unsent))?;
-            let response = self.post(batch).map_err(|error| match error.is_uncertain() {
-                true => error.failure.context(format!("{}; lines {first} to {last} may or may not have been sent, and no later line was", progress(sent))),
-                false => error.failure.context(unsent),
+            let response = self.post(batch).map_err(|error| if error.is_uncertain() {
+                error.failure.context(format!("{}; lines {first} to {last} may or may not have been sent, and no later line was", progress(sent)))
+            } else {
+                error.failure.context(unsent)
             })?;
             if self.args.common.json {
                 response.print();

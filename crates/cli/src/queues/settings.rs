@@ -163,9 +163,10 @@ impl SettingsArgs {
             max_retries: narrow_to_u32("max_retries", max_retries)?,
             retry_delay_s: retry_delay,
             retry_delay_max_s: retry_delay_max,
-            dead_letter_queue: match no_dead_letter_queue {
-                true => Some(None),
-                false => dead_letter_queue.clone().map(Some),
+            dead_letter_queue: if no_dead_letter_queue {
+                Some(None)
+            } else {
+                dead_letter_queue.clone().map(Some)
             },
             exhausted: exhausted.map(|action| match action {
                 Exhausted::Bury => settings::Exhausted::Bury,

@@ -43,9 +43,10 @@ pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Re
             "holds",
         ];
         let rows = once(header.map(str::to_owned)).chain(found.workers.iter().map(row));
-        let more = match found.more {
-            true => "the list is incomplete: name a queue, or raise --limit\n",
-            false => "",
+        let more = if found.more {
+            "the list is incomplete: name a queue, or raise --limit\n"
+        } else {
+            ""
         };
         align_columns(&rows.collect::<Vec<_>>()) + more
     })

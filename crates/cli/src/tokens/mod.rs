@@ -55,13 +55,14 @@ pub fn list(file: Option<&Path>, common: &CommonArgs) -> Result<(), Failure> {
         });
     };
     let entries = TokenFile::open(path, false)?.entries;
-    print(&match common.json {
-        true => format!("{}\n", json!({ "tokens": entries })),
-        false => table(
+    print(&if common.json {
+        format!("{}\n", json!({ "tokens": entries }))
+    } else {
+        table(
             entries
                 .iter()
                 .map(|entry| row(&entry.id, &entry.name, &entry.rights, entry.until.clone())),
-        ),
+        )
     });
     Ok(())
 }

@@ -134,9 +134,10 @@ pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
 fn worker_name(text: &str) -> Result<String, String> {
     let max = limits::WORKER_TEXT_BYTES_MAX;
     let is_printable = text.bytes().all(|byte| (b' '..=b'~').contains(&byte));
-    match is_printable && (1..=max).contains(&text.len()) {
-        true => Ok(text.to_owned()),
-        false => Err(format!("expected 1 to {max} printable ASCII characters")),
+    if is_printable && (1..=max).contains(&text.len()) {
+        Ok(text.to_owned())
+    } else {
+        Err(format!("expected 1 to {max} printable ASCII characters"))
     }
 }
 
@@ -202,15 +203,16 @@ impl Worker {
 
     fn process(&self, message: &Message) -> Result<(), Failure> {
         let lease_id = Lease(message.lease_id.clone().unwrap_or_default());
-        let outcome = match self.shutdown.is_draining() {
-            true => Outcome::Stopped,
-            false => self.script.run(
+        let outcome = if self.shutdown.is_draining() {
+            Outcome::Stopped
+        } else {
+            self.script.run(
                 self.queue.as_str(),
                 message,
                 &self.shutdown,
                 RENEW_INTERVAL,
                 || self.renew(&lease_id),
-            ),
+            )
         };
         let mut settle = Settle::default();
         match outcome {

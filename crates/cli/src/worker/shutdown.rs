@@ -34,9 +34,10 @@ impl Shutdown {
         let (mut terminate, mut interrupt, mut hang_up) = {
             let _context = runtime.enter();
             let listen = |kind| signal(kind).map_err(failed);
-            let hang_up = match ignores_sighup() {
-                true => None,
-                false => Some(listen(SignalKind::hangup())?),
+            let hang_up = if ignores_sighup() {
+                None
+            } else {
+                Some(listen(SignalKind::hangup())?)
             };
             let terminate = listen(SignalKind::terminate())?;
             (terminate, listen(SignalKind::interrupt())?, hang_up)

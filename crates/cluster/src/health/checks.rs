@@ -264,8 +264,9 @@ pub(crate) fn puts_refused_reason(context: &ClusterContext, server: &ServerView)
     }
     let low_disk = context.low_disk_voters.lock();
     let names: Vec<&str> = low_disk.values().map(String::as_str).collect();
-    Some(match names.is_empty() {
-        true => "disk: a majority of nodes is about to run low on space".to_owned(),
-        false => format!("disk: low on space: {}", names.join(", ")),
+    Some(if names.is_empty() {
+        "disk: a majority of nodes is about to run low on space".to_owned()
+    } else {
+        format!("disk: low on space: {}", names.join(", "))
     })
 }

@@ -118,9 +118,10 @@ impl SnapshotPolicy {
         let urgent = view.log_bytes > log_bytes_max
             || (view.low_on_disk && has_new_entries)
             || refresh_for_peer;
-        let interval = match urgent {
-            true => SNAPSHOT_INTERVAL_URGENT,
-            false => SNAPSHOT_INTERVAL_MIN,
+        let interval = if urgent {
+            SNAPSHOT_INTERVAL_URGENT
+        } else {
+            SNAPSHOT_INTERVAL_MIN
         };
         if self
             .last_started

@@ -204,12 +204,13 @@ pub(crate) fn decide_hello(
         ));
     }
     if let Some(leader) = same_cluster().find(|response| response.is_leader) {
-        return match leader.membership.members.contains_key(&local.id) {
-            true => HelloDecision::Participate(ParticipateReason::LeaderResponded(leader.from)),
-            false => HelloDecision::Wait(format!(
+        return if leader.membership.members.contains_key(&local.id) {
+            HelloDecision::Participate(ParticipateReason::LeaderResponded(leader.from))
+        } else {
+            HelloDecision::Wait(format!(
                 "the leader {} does not list this node as a member",
                 leader.name
-            )),
+            ))
         };
     }
 

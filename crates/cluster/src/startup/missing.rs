@@ -73,19 +73,19 @@ pub(crate) fn on_hello_for_member(
     caller_address: &str,
 ) {
     let has_log = context.has_log();
-    let alone = match has_log {
-        true => context.membership().members.len() == 1,
-        false => context.bootstrap.is_alone(),
+    let alone = if has_log {
+        context.membership().members.len() == 1
+    } else {
+        context.bootstrap.is_alone()
     };
     if !alone || member.name != context.name() {
         return;
     }
-    let advice = match has_log {
-        true => {
-            "this node has formed a separate cluster: stop it, move its data directory aside (it has the only copy \
+    let advice = if has_log {
+        "this node has formed a separate cluster: stop it, move its data directory aside (it has the only copy \
              of any jobs put since then), and start it"
-        }
-        false => "this node is not configured with any of its members: start it",
+    } else {
+        "this node is not configured with any of its members: start it"
     };
     let reason = format!(
         "cluster {cluster} has a member {:?} at this address, but {advice} with `join = [{caller_address:?}]`; if that member is \

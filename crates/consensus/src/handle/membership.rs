@@ -74,9 +74,10 @@ impl Consensus {
     /// Removes the voter or learner `node` from the group.
     pub async fn remove(&self, node: NodeId) -> Result<(), ChangeError> {
         let nodes = BTreeSet::from([node]);
-        let change = match self.membership().is_voter(node) {
-            true => ChangeMembers::RemoveVoters(nodes),
-            false => ChangeMembers::RemoveNodes(nodes),
+        let change = if self.membership().is_voter(node) {
+            ChangeMembers::RemoveVoters(nodes)
+        } else {
+            ChangeMembers::RemoveNodes(nodes)
         };
         self.await_change(self.0.raft.change_membership(change, false))
             .await

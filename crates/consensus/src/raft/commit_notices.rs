@@ -39,9 +39,10 @@ impl FollowerHints {
     pub(super) fn update(&mut self, reply: &Accepted) -> bool {
         let updated = Self {
             can_omit_replies: reply.can_omit_replies,
-            idle_replies: match reply.is_idle {
-                true => IDLE_REPLIES_MIN.min(self.idle_replies + 1),
-                false => 0,
+            idle_replies: if reply.is_idle {
+                IDLE_REPLIES_MIN.min(self.idle_replies + 1)
+            } else {
+                0
             },
         };
         std::mem::replace(self, updated) != updated

@@ -424,9 +424,10 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             let parts_before = parts_sent.load(Ordering::Relaxed);
             // After the last chunk, the receiver syncs and loads the snapshot. No parts are sent during that time, so a
             // longer timeout applies.
-            let stall_timeout = match all_read.load(Ordering::Relaxed) {
-                false => self.settings.snapshot_stall_timeout,
-                true => self.settings.snapshot_install_timeout,
+            let stall_timeout = if all_read.load(Ordering::Relaxed) {
+                self.settings.snapshot_install_timeout
+            } else {
+                self.settings.snapshot_stall_timeout
             };
             let reply = tokio::select! {
                 closed = &mut cancel => return Err(closed.into()),

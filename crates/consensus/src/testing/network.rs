@@ -140,9 +140,10 @@ impl LocalTransport {
 
     /// Fails if either process has exited since `inbound` was obtained, even if the node has restarted.
     fn check_connection(&self, to: NodeId, inbound: &RaftInbound) -> TransportResult<()> {
-        match self.connect(to)?.is_same_instance(inbound) {
-            true => Ok(()),
-            false => Err(TransportError::Broken("connection reset".into())),
+        if self.connect(to)?.is_same_instance(inbound) {
+            Ok(())
+        } else {
+            Err(TransportError::Broken("connection reset".into()))
         }
     }
 

@@ -269,9 +269,12 @@ async fn apply_waits_until_the_state_store_has_capacity() {
                 .expect("raft runs"),
         );
     }
-    eventually("full windows", || match node.state.has_capacity() {
-        false => Ok(()),
-        true => Err(format!("{} applied", node.applied())),
+    eventually("full windows", || {
+        if node.state.has_capacity() {
+            Err(format!("{} applied", node.applied()))
+        } else {
+            Ok(())
+        }
     })
     .await;
     assert!(node.applied() <= before + 4);

@@ -123,9 +123,10 @@ pub(super) async fn create_queue(local: &LocalQueues, queue: &TubeName) -> Resul
 /// Converts an existing plain tube to a queue, so that Adf clients can pull the jobs that beanstalkd clients put there.
 /// Fails if no tube has this name.
 pub(super) async fn convert_tube(local: &LocalQueues, queue: &TubeName) -> Result<(), Problem> {
-    match local.queue(queue).await?.0.is_some() {
-        true => create_queue(local, queue).await.map(|_| ()),
-        false => Err(Problem::from(QueueError::NoQueue)),
+    if local.queue(queue).await?.0.is_some() {
+        create_queue(local, queue).await.map(|_| ())
+    } else {
+        Err(Problem::from(QueueError::NoQueue))
     }
 }
 

@@ -473,9 +473,10 @@ impl AdfConnection {
             Some((delivery, disposition_of(request.action)))
         });
         let queue = &requests[0].queue;
-        let settled = match matched.is_empty() {
-            true => Ok(Vec::new()),
-            false => settle(&self.adf.local, queue, dispositions).await,
+        let settled = if matched.is_empty() {
+            Ok(Vec::new())
+        } else {
+            settle(&self.adf.local, queue, dispositions).await
         };
         let mut settled = settled.map(Vec::into_iter);
         let results = found.iter().zip(requests).map(|(found, request)| {

@@ -77,9 +77,10 @@ impl Admission {
         if caller.is_identified() && !caller.has_token() {
             self.check_browser(headers)?;
         }
-        Ok(match client.is_overflow {
-            true => caller.without_waiting(),
-            false => caller,
+        Ok(if client.is_overflow {
+            caller.without_waiting()
+        } else {
+            caller
         })
     }
 

@@ -91,9 +91,10 @@ async fn admit_or_serve_sqs(
     request: Request,
     next: Next,
 ) -> Response {
-    match sqs::is_request(&request) {
-        true => Box::pin(sqs::serve(&admission, &frontend, request)).await,
-        false => admit(State(admission), client, request, next).await,
+    if sqs::is_request(&request) {
+        Box::pin(sqs::serve(&admission, &frontend, request)).await
+    } else {
+        admit(State(admission), client, request, next).await
     }
 }
 
@@ -103,9 +104,10 @@ async fn serve_sqs_first(
     request: Request,
     next: Next,
 ) -> Response {
-    match sqs::is_request(&request) {
-        true => sqs::serve(&admission, &frontend, request).await,
-        false => next.run(request).await,
+    if sqs::is_request(&request) {
+        sqs::serve(&admission, &frontend, request).await
+    } else {
+        next.run(request).await
     }
 }
 
@@ -145,12 +147,11 @@ async fn call(State((service, admission)): ApiState, route: &Route, request: Req
     };
     // The future is created late and boxed, so that a request that is waiting for a budget does not yet use its memory.
     let execute = || Box::pin(service.call_client(admission.authenticator(), caller, &raw));
-    let response = match is_read(&raw) {
-        true => {
-            let (owner, address) = (caller.budget_owner(), caller.address());
-            admission.read_budget().run(&owner, address, execute).await
-        }
-        false => execute().await,
+    let response = if is_read(&raw) {
+        let (owner, address) = (caller.budget_owner(), caller.address());
+        admission.read_budget().run(&owner, address, execute).await
+    } else {
+        execute().await
     };
     response.map(Body::from)
 }

@@ -63,13 +63,12 @@ async fn call(
     };
     // The future is created late and boxed, so that a request that is waiting for a budget does not yet use its memory.
     let execute = || Box::pin(frontend.call(&admitted, parts, &call, client.is_tls()));
-    Ok(match call.action.is_read() {
-        true => {
-            admission
-                .read_budget()
-                .run(&caller.budget_owner(), caller.address(), execute)
-                .await
-        }
-        false => execute().await,
+    Ok(if call.action.is_read() {
+        admission
+            .read_budget()
+            .run(&caller.budget_owner(), caller.address(), execute)
+            .await
+    } else {
+        execute().await
     })
 }

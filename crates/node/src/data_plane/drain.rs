@@ -85,9 +85,10 @@ impl NodeContext {
         });
         // The clients of a single node would only reconnect to it, so after the quiet period it waits only for reserved
         // jobs.
-        match self.is_single_node() && time::since(drain.started_at) > QUIET_PERIOD {
-            true => without_jobs.len() < ids.len(),
-            false => must_wait && drain.waits_for_connections(*last_job_at, now),
+        if self.is_single_node() && time::since(drain.started_at) > QUIET_PERIOD {
+            without_jobs.len() < ids.len()
+        } else {
+            must_wait && drain.waits_for_connections(*last_job_at, now)
         }
     }
 

@@ -378,9 +378,10 @@ impl DataPlane {
             .transpose()
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(pb::CensusReply {
-            totals: match request.totals.is_empty() {
-                true => Vec::new(),
-                false => self.0.merge_totals(&request.totals),
+            totals: if request.totals.is_empty() {
+                Vec::new()
+            } else {
+                self.0.merge_totals(&request.totals)
             },
             ..self.0.local_counters(tube.as_ref())
         })

@@ -315,11 +315,10 @@ async fn place(
     });
     commit_table(context, &table, table.groups.clone(), rules).await?;
     rollout::finish_placement(context, Duration::from_secs(wait_s.into())).await?;
-    Ok(match to.is_empty() {
-        true => {
-            format!("removed the rule for {pattern}; the remaining rules now apply to its tubes")
-        }
-        false => format!("{pattern} now belongs to {}", format_groups(&to)),
+    Ok(if to.is_empty() {
+        format!("removed the rule for {pattern}; the remaining rules now apply to its tubes")
+    } else {
+        format!("{pattern} now belongs to {}", format_groups(&to))
     })
 }
 

@@ -175,12 +175,12 @@ impl RouterTask {
             RouterInput::HalfClosed | RouterInput::Disconnected => self.router.on_input_end(),
             RouterInput::Group(group, number, event) => {
                 // Ignore late events from a session that has since been replaced.
-                let is_current = match group == self.home {
-                    true => true,
-                    false => self
-                        .remote_sessions
+                let is_current = if group == self.home {
+                    true
+                } else {
+                    self.remote_sessions
                         .get(&group)
-                        .is_some_and(|(current, _)| *current == number),
+                        .is_some_and(|(current, _)| *current == number)
                 };
                 if is_current {
                     if matches!(event, GroupEvent::Ended(_)) {
@@ -300,9 +300,10 @@ impl RouterTask {
         let is_waiting = self.router.is_multi_group_waiter();
         if std::mem::replace(&mut self.is_multi_group_waiter, is_waiting) != is_waiting {
             let waiters = &self.data_plane.0.sharding.multi_group_waiters;
-            match is_waiting {
-                true => waiters.fetch_add(1, Ordering::Relaxed),
-                false => waiters.fetch_sub(1, Ordering::Relaxed),
+            if is_waiting {
+                waiters.fetch_add(1, Ordering::Relaxed)
+            } else {
+                waiters.fetch_sub(1, Ordering::Relaxed)
             };
         }
     }

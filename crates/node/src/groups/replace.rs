@@ -46,9 +46,10 @@ pub(super) async fn replace(
     });
     let (ours, level) =
         local.ok_or_else(|| AdminError::retryable("this node is still starting"))?;
-    match is_empty {
-        true => check_empty_replacement(&table, number, address, &target)?,
-        false => check_copy(&ours, &table, number, address, &target)?,
+    if is_empty {
+        check_empty_replacement(&table, number, address, &target)?
+    } else {
+        check_copy(&ours, &table, number, address, &target)?
     }
     let theirs = Lineage::remote(&target);
     let replaced = ours.replaced_by(&theirs, number);
@@ -76,9 +77,10 @@ pub(super) async fn replace(
         if groups != table.groups {
             commit_table(context, &table, groups, rules(&table)).await?;
         }
-        return Ok(match is_mutual {
-            true => done,
-            false => with_remaining_step(context, &done, local_group, number),
+        return Ok(if is_mutual {
+            done
+        } else {
+            with_remaining_step(context, &done, local_group, number)
         });
     }
     // A restored group 0 may not have recorded its new identity yet.

@@ -102,11 +102,12 @@ pub(super) async fn adopt_in_group(
     let mut responses: FuturesUnordered<_> = addresses
         .map(|address| async move {
             let reply = adopt(context, address, group.number, table).await?;
-            match [reply.cluster_high, reply.cluster_low] == group.cluster_id {
-                true => Ok(reply),
-                false => Err(AdminError::retryable(format!(
+            if [reply.cluster_high, reply.cluster_low] == group.cluster_id {
+                Ok(reply)
+            } else {
+                Err(AdminError::retryable(format!(
                     "{address} belongs to another cluster; after a restore or recovery, run `trellis group replace`"
-                ))),
+                )))
             }
         })
         .collect();
@@ -321,9 +322,10 @@ pub(super) async fn finish_placement(
     };
     let groups = other_groups(&table);
     let rules = table.rules().cloned();
-    let rules: Vec<RoutingRule> = match first_error.is_none() {
-        true => rules.filter_map(commit_rule).collect(),
-        false => rules.filter_map(roll_back_rule).collect(),
+    let rules: Vec<RoutingRule> = if first_error.is_none() {
+        rules.filter_map(commit_rule).collect()
+    } else {
+        rules.filter_map(roll_back_rule).collect()
     };
     let table = commit_table(context, &table, table.groups.clone(), rules).await?;
     // Distribute the result now, so that the operator finds it in effect when the command returns. A group that does
@@ -365,16 +367,17 @@ fn misplaced_tube_error(tube: &MisplacedTube, group: GroupId) -> AdminError {
         jobs,
         is_queue,
     } = tube;
-    AdminError::permanent(match is_queue {
-        true => format!(
+    AdminError::permanent(if *is_queue {
+        format!(
             "{name} is a queue in shard {group}, and queues cannot be moved: when it is empty, delete it (`trellis \
              queues delete {name}`), place it, and create it again"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "{name} has {jobs} job{} in shard {group}, and jobs cannot be moved: let workers finish them or delete \
              them (`trellis tubes clear {name}`), then place the tube again",
             if *jobs == 1 { "" } else { "s" }
-        ),
+        )
     })
 }
 

@@ -34,9 +34,10 @@ impl PartialReplies {
             pending: groups.into_iter().collect(),
             missing: BTreeSet::new(),
             deadline: now
-                + match is_stats {
-                    true => STATS_TIMEOUT.min(group_timeout),
-                    false => group_timeout,
+                + if is_stats {
+                    STATS_TIMEOUT.min(group_timeout)
+                } else {
+                    group_timeout
                 },
         }
     }

@@ -262,9 +262,10 @@ impl Router {
         reserve.poll_number = number;
         reserve.polled_at = now;
         reserve.next_poll = now
-            + match reserve.unresponsive_since.is_empty() {
-                true => POLL_INTERVAL,
-                false => POLL_TIMEOUT,
+            + if reserve.unresponsive_since.is_empty() {
+                POLL_INTERVAL
+            } else {
+                POLL_TIMEOUT
             };
         reserve.phase = ReservePhase::Waiting;
         for group in groups {

@@ -18,9 +18,10 @@ impl SessionTable {
 
     /// Decides from the state machine whether cleanup may be deferred.
     pub(super) fn sync_cleanup_policy(&mut self, machine: &Machine) {
-        let kept_max = match self.defers_cleanup() {
-            true => machine.idle_references_allowed(),
-            false => 0,
+        let kept_max = if self.defers_cleanup() {
+            machine.idle_references_allowed()
+        } else {
+            0
         };
         if std::mem::replace(&mut self.outbound.tubes.kept_max, kept_max) > kept_max {
             self.submit_all_cleanup();

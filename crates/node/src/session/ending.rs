@@ -32,9 +32,10 @@ impl SessionTable {
     /// Its queued requests are dropped. Those that are already in a batch still run, unless [`Self::check_timeouts`]
     /// rebuilds that batch before it is sent.
     pub(crate) fn disconnect(&mut self, id: ConnectionId) {
-        let cause = match self.shutting_down {
-            true => EndCause::Finished,
-            false => EndCause::Disconnected,
+        let cause = if self.shutting_down {
+            EndCause::Finished
+        } else {
+            EndCause::Disconnected
         };
         self.end_session(id, None, cause);
     }
@@ -180,9 +181,10 @@ impl SessionTable {
         };
         session.closing = true;
         if session.may_be_blocked() {
-            match session.can_close() {
-                true => self.close(id, Some(CloseReason::Drained)),
-                false => session.on_hang_up(&mut self.outbound),
+            if session.can_close() {
+                self.close(id, Some(CloseReason::Drained))
+            } else {
+                session.on_hang_up(&mut self.outbound)
             }
         }
     }

@@ -120,9 +120,10 @@ impl ModelSessionTable {
     pub fn resolve_claim(&mut self, index: usize, holder_exists: bool, now: u64) {
         let (read, ..) = self.claims.remove(index);
         let now = self.instant_at(now);
-        match holder_exists {
-            true => self.table.complete_read(&read, SessionReply::NotFound, now),
-            false => self.table.retry_claim(&read, now),
+        if holder_exists {
+            self.table.complete_read(&read, SessionReply::NotFound, now)
+        } else {
+            self.table.retry_claim(&read, now)
         }
         self.run_effects();
     }

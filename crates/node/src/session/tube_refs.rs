@@ -73,9 +73,10 @@ pub(crate) enum TubeRefKind {
 
 impl TubeRefKind {
     pub(crate) fn from_change(change: &TubeRefChange) -> Self {
-        match change.is_watch {
-            true => Self::Watch,
-            false => Self::Use,
+        if change.is_watch {
+            Self::Watch
+        } else {
+            Self::Use
         }
     }
 }

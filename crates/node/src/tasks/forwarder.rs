@@ -248,9 +248,10 @@ impl ForwardStream<'_> {
             incarnation: Some(self.incarnation.into()),
             term: self.term,
         });
-        match upstream.send(open).await {
-            true => Ok((upstream, downstream)),
-            false => Err(Status::unavailable("the stream was closed")),
+        if upstream.send(open).await {
+            Ok((upstream, downstream))
+        } else {
+            Err(Status::unavailable("the stream was closed"))
         }
     }
 

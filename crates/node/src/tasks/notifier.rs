@@ -32,9 +32,10 @@ pub(crate) async fn run_notifier(context: Arc<NodeContext>, running: RunningPart
                 now,
             );
         });
-        let delay = match notified_jobs.is_empty() {
-            true => DEADLINE_CHECK_INTERVAL,
-            false => RENOTIFY_DELAY,
+        let delay = if notified_jobs.is_empty() {
+            DEADLINE_CHECK_INTERVAL
+        } else {
+            RENOTIFY_DELAY
         };
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },

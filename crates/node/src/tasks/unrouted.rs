@@ -33,9 +33,10 @@ pub(crate) async fn close_unrouted_clients(context: Arc<NodeContext>) {
         let now = time::now();
         context.with_sessions(|sessions| {
             for id in unrouted {
-                match grace_ended {
-                    true => sessions.close(id, Some(CloseReason::Drained)),
-                    false => sessions.close_gracefully(id, now),
+                if grace_ended {
+                    sessions.close(id, Some(CloseReason::Drained))
+                } else {
+                    sessions.close_gracefully(id, now)
                 }
             }
         });

@@ -242,9 +242,10 @@ fn with_corrected_next(schedule: &Schedule, now: i64) -> Option<Schedule> {
         return None;
     }
     let last = schedule.last.as_ref().map_or(now, |last| last.due);
-    let from = match last > now + CLOCK_AHEAD_MAX_S {
-        true => now,
-        false => now.max(last),
+    let from = if last > now + CLOCK_AHEAD_MAX_S {
+        now
+    } else {
+        now.max(last)
     };
     let correct_next = schedule.timing.next_after(from).ok()?;
     (correct_next != Some(next)).then(|| Schedule {
@@ -286,9 +287,10 @@ async fn execute_updates(
         if let Some(cached) = cached.get_mut(&name) {
             let due = cached.schedule.next.unwrap_or_default();
             let now = i64::try_from(data_plane.wall_ms() / 1_000).unwrap_or(i64::MAX);
-            let pause = match due < now - LATE_MAX_S {
-                true => MISSED_RETRY_DELAY,
-                false => RETRY_DELAY,
+            let pause = if due < now - LATE_MAX_S {
+                MISSED_RETRY_DELAY
+            } else {
+                RETRY_DELAY
             };
             cached.retry_at = Some(Instant::now() + pause);
             tracing::warn!(schedule = name, error = %failure, "cannot send a scheduled message; will retry");

@@ -113,9 +113,10 @@ impl Capacity {
         body_bytes: u32,
         is_reserved: bool,
     ) -> Option<OwnedSemaphorePermit> {
-        let pool = match is_reserved {
-            true => &self.reserved_bytes,
-            false => &self.shared_bytes,
+        let pool = if is_reserved {
+            &self.reserved_bytes
+        } else {
+            &self.shared_bytes
         };
         let charge = body_bytes.clamp(CHARGE_MIN_BYTES, self.pool_bytes);
         Arc::clone(pool).acquire_many_owned(charge).await.ok()

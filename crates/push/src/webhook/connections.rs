@@ -102,9 +102,10 @@ impl Connections {
             receiver,
             uses_large_pool,
         };
-        let client = match uses_large_pool {
-            true => &clients.large,
-            false => &clients.small,
+        let client = if uses_large_pool {
+            &clients.large
+        } else {
+            &clients.small
         };
         client.execute(request).await
     }
@@ -112,13 +113,14 @@ impl Connections {
     /// Returns how many idle connections can be kept for requests with this URL and timeout.
     pub(super) fn pool_size(&self, url: &Url, timeout: Duration) -> usize {
         let (_, receiver) = self.select(url, timeout);
-        match self
+        if self
             .usage
             .lock()
             .may_use_large_pool(&receiver, Instant::now())
         {
-            true => LARGE_POOL_SIZE,
-            false => SMALL_POOL_SIZE,
+            LARGE_POOL_SIZE
+        } else {
+            SMALL_POOL_SIZE
         }
     }
 

@@ -183,9 +183,10 @@ impl WebhookClient {
             Ok(Ok(response)) => {
                 let (status, headers) = (response.status(), response.headers().clone());
                 *received = Some(status.as_u16());
-                let limit = match status.is_success() {
-                    true => DRAIN_TIMEOUT,
-                    false => ERROR_BODY_TIMEOUT,
+                let limit = if status.is_success() {
+                    DRAIN_TIMEOUT
+                } else {
+                    ERROR_BODY_TIMEOUT
                 };
                 // A body that times out is discarded, because a truncated secret in it would not be redacted.
                 let body = tokio::time::timeout(limit, read_body_prefix(response)).await;
@@ -278,9 +279,10 @@ fn classify_error(error: &reqwest::Error) -> DeliveryOutcome {
     DeliveryOutcome::Failed {
         error: to_error_line(&describe_error(error)),
         retry_after: None,
-        kind: match error.is_connect() {
-            true => FailureKind::Unreachable,
-            false => FailureKind::Unavailable,
+        kind: if error.is_connect() {
+            FailureKind::Unreachable
+        } else {
+            FailureKind::Unavailable
         },
     }
 }
@@ -296,15 +298,14 @@ fn describe_error(error: &reqwest::Error) -> String {
         () if error.is_builder() => "cannot create the HTTP client",
         () => "connection lost",
     };
-    match std::ptr::addr_eq(last, error) {
-        true => summary.to_owned(),
-        false => {
-            let cause = last.to_string();
-            format!(
-                "{summary}: {}",
-                explain_certificate_error(&cause).unwrap_or(&cause)
-            )
-        }
+    if std::ptr::addr_eq(last, error) {
+        summary.to_owned()
+    } else {
+        let cause = last.to_string();
+        format!(
+            "{summary}: {}",
+            explain_certificate_error(&cause).unwrap_or(&cause)
+        )
     }
 }
 

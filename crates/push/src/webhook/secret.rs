@@ -66,17 +66,18 @@ impl Secret {
     /// Returns a description of the expected format.
     pub fn parse(text: &str) -> Result<Self, String> {
         let is_secret = decode_key(text).is_some_and(|key| KEY_BYTES.contains(&key.len()));
-        match is_secret {
-            true => Ok(Self {
+        if is_secret {
+            Ok(Self {
                 secret: text.to_owned(),
                 until: None,
                 request: None,
-            }),
-            false => Err(format!(
+            })
+        } else {
+            Err(format!(
                 "a secret must be {PREFIX} followed by {} to {} random bytes in base64",
                 KEY_BYTES.start(),
                 KEY_BYTES.end()
-            )),
+            ))
         }
     }
 

@@ -96,9 +96,10 @@ mod tests {
         let (count, sent) = (throttle.available().min(1_000), *now);
         (0..count).for_each(|_| throttle.start());
         for request in (0..count).rev() {
-            match request < capacity {
-                true => throttle.record_success(*now),
-                false => throttle.record_refusal(sent, *now),
+            if request < capacity {
+                throttle.record_success(*now)
+            } else {
+                throttle.record_refusal(sent, *now)
             }
             throttle.finish();
         }

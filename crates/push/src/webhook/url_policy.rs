@@ -90,12 +90,13 @@ impl UrlPolicy {
         }
         match ip_literal(host) {
             Some(address) if !self.allows(address, is_plain_http) => {
-                match is_plain_http && is_public(address) {
-                    true => Err(UrlPolicyError::PlainHttp),
-                    false => Err(UrlPolicyError::NotPublic {
+                if is_plain_http && is_public(address) {
+                    Err(UrlPolicyError::PlainHttp)
+                } else {
+                    Err(UrlPolicyError::NotPublic {
                         host: host.to_owned(),
                         address,
-                    }),
+                    })
                 }
             }
             None if is_plain_http && self.0.is_none() => Err(UrlPolicyError::PlainHttp),

@@ -78,9 +78,10 @@ pub struct PerKeyPolicy {
 impl PerKeyPolicy {
     /// Returns how many messages of one key may be in flight.
     pub fn in_flight_max(&self) -> u32 {
-        match self.ordered {
-            true => 1,
-            false => self.concurrency.unwrap_or(u32::MAX),
+        if self.ordered {
+            1
+        } else {
+            self.concurrency.unwrap_or(u32::MAX)
         }
     }
 }

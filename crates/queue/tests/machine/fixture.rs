@@ -135,9 +135,10 @@ impl Fixture {
             .machine
             .next_unconfirmed_timeout()
             .is_some_and(|at| at <= self.now);
-        self.apply_leader_command(match needs_confirmation {
-            true => LeaderCommand::ConfirmHealth(self.now),
-            false => LeaderCommand::Tick,
+        self.apply_leader_command(if needs_confirmation {
+            LeaderCommand::ConfirmHealth(self.now)
+        } else {
+            LeaderCommand::Tick
         });
         self
     }

@@ -256,9 +256,10 @@ fn item() -> impl Strategy<Value = BatchItem> {
     (1..=3_u64, command(), any::<bool>()).prop_map(|(connection, command, wrap_in_claim)| {
         BatchItem {
             connection: ConnectionId(connection),
-            command: match wrap_in_claim && command.properties().claimed_job.is_some() {
-                true => Command::Claim(Box::new(command)),
-                false => command,
+            command: if wrap_in_claim && command.properties().claimed_job.is_some() {
+                Command::Claim(Box::new(command))
+            } else {
+                command
             },
         }
     })

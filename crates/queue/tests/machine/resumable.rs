@@ -336,15 +336,16 @@ fn a_job_whose_reply_was_lost_is_reported_again_or_released_uncounted() {
             },
         );
         let view = fixture.job(job);
-        match has_hung_up {
-            false => assert_eq!(
-                (replies, view.reserves, view.time_left_seconds),
-                (Ok(lost_reply), 1, 60)
-            ),
-            true => assert_eq!(
+        if has_hung_up {
+            assert_eq!(
                 (replies, view.reserves, view.state),
                 (Ok(Vec::new()), 0, "ready")
-            ),
+            )
+        } else {
+            assert_eq!(
+                (replies, view.reserves, view.time_left_seconds),
+                (Ok(lost_reply), 1, 60)
+            )
         }
     }
 }
@@ -378,9 +379,10 @@ fn a_blocked_reserve_keeps_its_deadline_soon_unless_the_node_repeats_it() {
 
         // The warning and the end of the TTR both fall into the outage.
         fixture.at(61);
-        let expected = match is_repeated {
-            false => CommandReply::DeadlineSoon,
-            true => fixture.request(old, second_reserve()),
+        let expected = if is_repeated {
+            fixture.request(old, second_reserve())
+        } else {
+            CommandReply::DeadlineSoon
         };
         assert_eq!(resume(&mut fixture, new, with_job()), Ok(vec![expected]));
         assert_eq!(fixture.job(job).reserves, 1 + u32::from(is_repeated));

@@ -258,9 +258,12 @@ pub(super) fn decode(raw: Bytes) -> BatchItem {
             command: item
                 .command
                 .and_then(decode_command)
-                .map(|command| match item.is_claim {
-                    true => Command::Claim(Box::new(command)),
-                    false => command,
+                .map(|command| {
+                    if item.is_claim {
+                        Command::Claim(Box::new(command))
+                    } else {
+                        command
+                    }
                 })
                 .and_then(|command| match item.write_number {
                     Some(write) => resumable::decode_numbered(write, command),

@@ -192,18 +192,19 @@ impl AccessControl {
         };
         let identity = key_id.and_then(token_file::token_id_of_key);
         let caller = self.caller(endpoints, headers);
-        match caller.is_trusted {
+        if caller.is_trusted {
             // The signature of a trusted client is not verified, so its access key ID does not identify it.
-            true => Caller {
+            Caller {
                 token: Err(TokenError::Missing),
                 identity: ANONYMOUS.to_owned(),
                 ..caller
-            },
-            false => Caller {
+            }
+        } else {
+            Caller {
                 token,
                 identity: identity.unwrap_or_default(),
                 ..caller
-            },
+            }
         }
     }
 

@@ -183,9 +183,10 @@ fn parse_period(query: &SearchQuery) -> Result<Range<u64>, Problem> {
         .until
         .as_deref()
         .map_or(Ok(u64::MAX), |text| parse("until", text))?;
-    match since <= until {
-        true => Ok(since..until),
-        false => Err(Problem::contradiction("until", "until is before since")),
+    if since <= until {
+        Ok(since..until)
+    } else {
+        Err(Problem::contradiction("until", "until is before since"))
     }
 }
 
@@ -253,9 +254,12 @@ impl Search {
             .settings(queue)
             .and_then(|(config, _)| config.policy.max_retries);
         let matches = |view: &MessageView| self.matches(view, view.created, now);
-        let state_of = |view: &MessageView| match view.queue == *queue {
-            true => view.phase.into(),
-            false => MessageState::Dead,
+        let state_of = |view: &MessageView| {
+            if view.queue == *queue {
+                view.phase.into()
+            } else {
+                MessageState::Dead
+            }
         };
         let (mut views, mut examined, mut next) = (Vec::new(), 0, HISTORY_START);
         if let Some(job) = self.query.id {

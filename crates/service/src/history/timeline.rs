@@ -135,11 +135,12 @@ fn read_state(replica: &StateView<'_>, caller: &Caller, job: JobId) -> TimelineS
 /// Whether this ID has been assigned to a message or job. An ID of another group counts as assigned if the routing
 /// table lists that group. Such an ID is handled here only after its group was removed.
 pub(super) fn was_assigned(machine: &Machine, job: JobId) -> bool {
-    let is_in_range = match job.group() == machine.group() {
-        true => job.0 < machine.cutoff().next_job,
-        false => machine
+    let is_in_range = if job.group() == machine.group() {
+        job.0 < machine.cutoff().next_job
+    } else {
+        machine
             .routing()
-            .is_some_and(|table| table.group(job.group()).is_some()),
+            .is_some_and(|table| table.group(job.group()).is_some())
     };
     is_in_range && job.0 & limits::JOB_ID_MAX != 0
 }
@@ -188,9 +189,10 @@ fn read_records(
 }
 
 fn summarize(id: &str, message: Option<&Message>, caller: &Caller) -> (TimelineStatus, String) {
-    let unreadable = match caller.may(Permission::Queue(Access::Read, "*")) {
-        true => "",
-        false => ", or this token may not read its queue",
+    let unreadable = if caller.may(Permission::Queue(Access::Read, "*")) {
+        ""
+    } else {
+        ", or this token may not read its queue"
     };
     let gap = format!(
         "history has a gap: the message finished while no history was kept, or its records were deleted since{unreadable}"

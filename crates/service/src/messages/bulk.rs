@@ -275,9 +275,10 @@ async fn check_targets(
             replica.machine.move_error(to, *messages, *bytes) == Some(QueueError::QueueFull)
         })
     })?;
-    match overflows {
-        true => Err(blame_target_queue(QueueError::QueueFull.into(), action)),
-        false => Ok(()),
+    if overflows {
+        Err(blame_target_queue(QueueError::QueueFull.into(), action))
+    } else {
+        Ok(())
     }
 }
 

@@ -260,9 +260,10 @@ impl Selection {
 
     /// How many more messages the action may change.
     pub(crate) fn changes_allowed(&self) -> u64 {
-        match self.is_counted {
-            true => self.count.saturating_sub(self.done),
-            false => u64::MAX,
+        if self.is_counted {
+            self.count.saturating_sub(self.done)
+        } else {
+            u64::MAX
         }
     }
 
@@ -338,11 +339,12 @@ impl Selection {
 
     fn matches(&self, view: &MessageView) -> bool {
         let (next_job, _, created) = self.made;
-        let is_selected = match view.queue == self.queue {
-            true => self.phase().is_none_or(|phase| phase == view.phase),
+        let is_selected = if view.queue == self.queue {
+            self.phase().is_none_or(|phase| phase == view.phase)
+        } else {
             // The message is a dead letter of this queue that is stored in its dead-letter queue. Such messages are
             // included only if dead ones were selected.
-            false => self.state.is_some() || self.died,
+            self.state.is_some() || self.died
         };
         is_selected
             && view.job.0 < next_job

@@ -47,9 +47,12 @@ pub(crate) async fn send(
     }
     let is_batch = messages.len() > 1;
     let messages = messages.into_iter().enumerate().map(|(index, message)| {
-        parse_message(message).map_err(|problem| match is_batch {
-            true => problem.with_path(&format!("messages[{index}]")),
-            false => problem,
+        parse_message(message).map_err(|problem| {
+            if is_batch {
+                problem.with_path(&format!("messages[{index}]"))
+            } else {
+                problem
+            }
         })
     });
     let mut messages = messages.collect::<Result<Vec<_>, _>>()?;

@@ -279,9 +279,10 @@ pub(crate) async fn put_schedule_queue(
             .as_ref()
             .filter(|found| found.kind == DeliveryKind::Url);
         result.has_other_url = is_in_use && receiver.is_some_and(|found| found.url != url);
-        result.secret = match result.has_other_url {
-            true => None,
-            false => set_receiver(&mut annotations, &mut policy, url, None, &candidate),
+        result.secret = if result.has_other_url {
+            None
+        } else {
+            set_receiver(&mut annotations, &mut policy, url, None, &candidate)
         };
         Ok((policy, annotations.to_bytes().into()))
     });
@@ -360,12 +361,13 @@ fn set_receiver(
 
 pub(crate) async fn check_exists(local: &LocalQueues, queue: &TubeName) -> Result<(), Problem> {
     let name = queue.clone();
-    match local
+    if local
         .read_linearizable(move |replica| replica.machine.is_queue(&name))
         .await?
     {
-        true => Ok(()),
-        false => Err(Problem::no_queue(queue.as_str())),
+        Ok(())
+    } else {
+        Err(Problem::no_queue(queue.as_str()))
     }
 }
 

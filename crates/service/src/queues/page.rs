@@ -219,9 +219,12 @@ fn scan(
                 add_totals(&mut scanned.totals, &totals_of(machine, &view));
             }
             let queue = filter.matches(tube).then(|| summarize(machine, tube, now));
-            let queue = queue.flatten().map(|queue| match order.needs_failures() {
-                true => with_failures(machine, queue, now),
-                false => queue,
+            let queue = queue.flatten().map(|queue| {
+                if order.needs_failures() {
+                    with_failures(machine, queue, now)
+                } else {
+                    queue
+                }
             });
             summaries.extend(queue);
         }
@@ -344,10 +347,7 @@ mod tests {
             loop {
                 let (names, next) = merged(QueueOrder::Name, &after, limit);
                 all += &names;
-                match next.is_empty() {
-                    true => break,
-                    false => after = next,
-                }
+                if next.is_empty() { break } else { after = next }
             }
             assert_eq!(all, "abcdeg", "{limit} on a page");
         }

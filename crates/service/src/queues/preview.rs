@@ -102,9 +102,10 @@ pub(crate) async fn preview(
         Preview {
             discards,
             discards_soon: expiring(soon).saturating_sub(discards),
-            discards_history: match has_less_history {
-                true => machine.count_history_over_limits(&name, &policy, soon),
-                false => 0,
+            discards_history: if has_less_history {
+                machine.count_history_over_limits(&name, &policy, soon)
+            } else {
+                0
             },
             starts_dropping,
             same_headers,

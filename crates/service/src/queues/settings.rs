@@ -119,12 +119,13 @@ pub(super) fn check_fifo(
             && before.policy.per_key.ordered
             && Annotations::read(&before.annotations).sqs.is_some()
     };
-    match !policy.per_key.ordered && before.is_some_and(was_fifo) {
-        true => Err(Problem::contradiction(
+    if !policy.per_key.ordered && before.is_some_and(was_fifo) {
+        Err(Problem::contradiction(
             "per_key",
             "an SQS FIFO queue must keep per_key.ordered",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -65,11 +65,11 @@ pub(crate) fn statuses(
         statuses.extend(activities.into_iter().map(|activity| {
             let activity = activity?;
             let queue = &activity.queue;
-            let error = match Feature::LastFailure.is_enabled_at(level) {
-                true => receiver_error(queue, now),
-                false => push
-                    .zip(queue.managed.as_ref())
-                    .and_then(|(push, view)| push.current_error(&queue.name, view.totals.done)),
+            let error = if Feature::LastFailure.is_enabled_at(level) {
+                receiver_error(queue, now)
+            } else {
+                push.zip(queue.managed.as_ref())
+                    .and_then(|(push, view)| push.current_error(&queue.name, view.totals.done))
             };
             Some(status(&activity, &WebhookState { outgoing, error }, now))
         }));
@@ -305,9 +305,10 @@ fn format_duration(seconds: u64) -> String {
     let parts: Vec<_> = parts
         .map(|(count, unit)| format!("{count} {unit}"))
         .collect();
-    match parts.is_empty() {
-        true => "0 s".to_owned(),
-        false => parts.join(" "),
+    if parts.is_empty() {
+        "0 s".to_owned()
+    } else {
+        parts.join(" ")
     }
 }
 

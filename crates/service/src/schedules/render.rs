@@ -24,9 +24,10 @@ pub(super) fn schedule(
         Timing::Cron { cron, zone } => (Some(cron.clone()), Some(zone.clone()), None),
         Timing::At { at } => (None, None, Some(format_seconds(*at))),
     };
-    let next = match schedule.paused {
-        true => Vec::new(),
-        false => schedule.next_times(now, NEXT_SHOWN),
+    let next = if schedule.paused {
+        Vec::new()
+    } else {
+        schedule.next_times(now, NEXT_SHOWN)
     };
     let last = schedule.last.as_ref();
     let failure = diagnose(local, name, schedule, now);
@@ -58,9 +59,12 @@ pub(super) fn schedule(
         next: next.into_iter().map(format_seconds).collect(),
         last_at: last.map(|last| format_seconds(last.at)),
         error: failure.map(|diagnosis| diagnosis.error),
-        last_status: failed.or(last.map(|LastRun { sent, .. }| match sent {
-            true => LastStatus::Sent,
-            false => LastStatus::Skipped,
+        last_status: failed.or(last.map(|LastRun { sent, .. }| {
+            if *sent {
+                LastStatus::Sent
+            } else {
+                LastStatus::Skipped
+            }
         })),
         last_missed: last.map(|last| last.missed).filter(|missed| *missed > 0),
         secret: None,

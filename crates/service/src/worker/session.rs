@@ -73,9 +73,10 @@ pub(crate) struct WorkerSession {
 
 impl WorkerSession {
     pub(crate) fn new(local: LocalQueues, auth: WorkerAuth) -> Self {
-        let last_batch = match auth.is_forwarded() {
-            true => first_batch(local.routing().map(|(home, _)| home).unwrap_or_default()),
-            false => 0,
+        let last_batch = if auth.is_forwarded() {
+            first_batch(local.routing().map(|(home, _)| home).unwrap_or_default())
+        } else {
+            0
         };
         Self {
             local,
@@ -145,11 +146,11 @@ impl WorkerSession {
                     WorkerEvent::Disconnected => return SessionEnd::Disconnected,
                 },
             };
-            match is_connected {
-                true => {}
-                // A failed link between groups is not the worker's fault.
-                false if self.auth.is_forwarded() => return SessionEnd::Closed,
-                false => return SessionEnd::Disconnected,
+            // A failed link between groups is not the worker's fault.
+            if !is_connected && self.auth.is_forwarded() {
+                return SessionEnd::Closed;
+            } else if !is_connected {
+                return SessionEnd::Disconnected;
             }
         }
         SessionEnd::Redirected
@@ -400,9 +401,10 @@ impl WorkerSession {
             let names = names.iter().map(|name| {
                 let lease = LeaseId::parse(field, name)?;
                 let detail = format!("batch {number} has no message with the lease_id {name:?}");
-                match batch.leases.contains(&lease) {
-                    true => Ok(lease),
-                    false => Err(Problem::new(Code::MessageNotFound, detail).with_field(field)),
+                if batch.leases.contains(&lease) {
+                    Ok(lease)
+                } else {
+                    Err(Problem::new(Code::MessageNotFound, detail).with_field(field))
                 }
             });
             names.collect::<Result<Vec<_>, Problem>>()
@@ -415,12 +417,13 @@ impl WorkerSession {
         let error = shorten_error(frame.error.unwrap_or_default());
         let items = batch.leases.iter().map(|lease| {
             let is_acked = acked.contains(lease) || !(has_failed || retried.contains(lease));
-            let disposition = match is_acked {
-                true => Disposition::Ack,
-                false => Disposition::Fail {
+            let disposition = if is_acked {
+                Disposition::Ack
+            } else {
+                Disposition::Fail {
                     delay_ms: u64::from(delay) * 1_000,
                     error: error.clone(),
-                },
+                }
             };
             (*lease, disposition)
         });
@@ -444,9 +447,10 @@ impl WorkerSession {
             release(&self.local, &collected.subscription.queue, leases.collect()).await;
         }
         for (_, batch) in std::mem::take(&mut self.batches) {
-            match is_clean {
-                true => release(&self.local, &batch.subscription.queue, batch.leases).await,
-                false => batch.worker.disconnect(),
+            if is_clean {
+                release(&self.local, &batch.subscription.queue, batch.leases).await
+            } else {
+                batch.worker.disconnect()
             }
         }
     }

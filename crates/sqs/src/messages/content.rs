@@ -34,9 +34,10 @@ pub(super) struct AttributeValue {
 
 impl From<MessageAttribute> for AttributeValue {
     fn from(attribute: MessageAttribute) -> Self {
-        let (string_value, binary_value) = match is_binary(&attribute) {
-            true => (None, Some(attribute.value)),
-            false => (Some(attribute.value), None),
+        let (string_value, binary_value) = if is_binary(&attribute) {
+            (None, Some(attribute.value))
+        } else {
+            (Some(attribute.value), None)
         };
         Self {
             data_type: attribute.data_type,

@@ -63,10 +63,11 @@ pub(super) fn sequence_number(job: JobId) -> String {
 
 /// Checks a message group ID, deduplication ID or receive attempt ID.
 pub(super) fn check_token(parameter: &str, token: &str) -> Result<()> {
-    match (1..=128).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        true => Ok(()),
-        false => Err(invalid(format!(
+    if (1..=128).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        Ok(())
+    } else {
+        Err(invalid(format!(
             "{parameter} must have 1 to 128 ASCII letters, digits or punctuation marks"
-        ))),
+        )))
     }
 }

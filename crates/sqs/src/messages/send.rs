@@ -167,11 +167,12 @@ impl NewMessage {
         if self.message_group_id.is_none() {
             return Err(missing("MessageGroupId"));
         }
-        match self.message_deduplication_id.is_some() || queue.sqs.content_dedup {
-            true => Ok(()),
-            false => Err(invalid(
+        if self.message_deduplication_id.is_some() || queue.sqs.content_dedup {
+            Ok(())
+        } else {
+            Err(invalid(
                 "the message must have a MessageDeduplicationId, unless the queue has ContentBasedDeduplication",
-            )),
+            ))
         }
     }
 

@@ -147,9 +147,10 @@ async fn settle_all(
         .map(|(handle, disposition)| Ok((ids.parse_receipt_handle(&name, &handle)?, disposition?)));
     let parsed: Vec<Result<(LeaseId, Disposition)>> = parsed.collect();
     let valid: Vec<_> = parsed.iter().flatten().cloned().collect();
-    let mut outcomes = match valid.is_empty() {
-        true => Vec::new(),
-        false => settle_receipt_handles(cx.local, &name, valid).await?,
+    let mut outcomes = if valid.is_empty() {
+        Vec::new()
+    } else {
+        settle_receipt_handles(cx.local, &name, valid).await?
     }
     .into_iter();
     let mut complete = |(lease, disposition): (LeaseId, Disposition)| {

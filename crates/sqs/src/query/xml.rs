@@ -192,11 +192,11 @@ fn write_member(
 
 /// Characters that XML cannot represent are replaced. They occur only in tags and error messages, never in messages.
 fn write_text(writer: &mut Writer<Vec<u8>>, name: &str, text: &str) -> io::Result<()> {
-    let text = match is_text(text) {
-        true => Cow::Borrowed(text),
-        false => text
-            .replace(|character| !is_xml_character(character), "\u{FFFD}")
-            .into(),
+    let text = if is_text(text) {
+        Cow::Borrowed(text)
+    } else {
+        text.replace(|character| !is_xml_character(character), "\u{FFFD}")
+            .into()
     };
     // Version 2 of the SDK for JavaScript drops text that is only white space, and then rejects the whole response for
     // its checksum. CDATA cannot preserve a carriage return.

@@ -132,11 +132,12 @@ pub(super) fn apply(
             [false, _] => encryption.managed = false,
         }
     }
-    match draft.settings.sqs.throughput_per_group && !draft.settings.sqs.dedup_per_group {
-        true => Err(Kind::InvalidAttributeValue.error(
+    if draft.settings.sqs.throughput_per_group && !draft.settings.sqs.dedup_per_group {
+        Err(Kind::InvalidAttributeValue.error(
             "FifoThroughputLimit perMessageGroupId requires DeduplicationScope messageGroup",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -73,11 +73,12 @@ fn decode_and_verify(record: &pb::BackupRecord) -> Result<Row, BackupError> {
         }
         _ => body.is_empty(),
     };
-    match is_valid {
-        true => Ok(row),
-        false => Err(BackupError::damaged(
+    if is_valid {
+        Ok(row)
+    } else {
+        Err(BackupError::damaged(
             format!("{:?}", row.key()),
             "the body does not match its checksum or length",
-        )),
+        ))
     }
 }

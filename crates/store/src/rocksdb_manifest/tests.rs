@@ -212,9 +212,10 @@ fn copy_with_manifest(original: &Path, content: &[u8]) -> tempfile::TempDir {
     for item in fs::read_dir(original).unwrap() {
         let item = item.unwrap();
         let target = dir.path().join(item.file_name());
-        match item.path().extension().is_some_and(|kind| kind == "sst") {
-            true => fs::hard_link(item.path(), target).unwrap(),
-            false => fs::copy(item.path(), target).map(drop).unwrap(),
+        if item.path().extension().is_some_and(|kind| kind == "sst") {
+            fs::hard_link(item.path(), target).unwrap()
+        } else {
+            fs::copy(item.path(), target).map(drop).unwrap()
         }
     }
     fs::write(read_manifest(dir.path()).0, content).unwrap();

@@ -100,9 +100,10 @@ impl RocksStateStore {
         let mut limiter = RateLimiter::new(false);
         for (row, count) in rows.zip(1_u64..) {
             let read = row.and_then(|(row, body)| {
-                let job = match body.is_some() {
-                    true => Some(decode_job(&row)?),
-                    false => None,
+                let job = if body.is_some() {
+                    Some(decode_job(&row)?)
+                } else {
+                    None
                 };
                 Ok((row, job, body.unwrap_or_default()))
             });

@@ -156,9 +156,10 @@ fn sample(arg: &Arg) -> String {
 fn commands(parent: &Command, prefix: &str) -> Vec<(String, Command)> {
     let each = parent.get_subcommands().flat_map(|command| {
         let name = format!("{prefix}{}", command.get_name());
-        match command.has_subcommands() {
-            true => commands(command, &format!("{name} ")),
-            false => vec![(name, command.clone())],
+        if command.has_subcommands() {
+            commands(command, &format!("{name} "))
+        } else {
+            vec![(name, command.clone())]
         }
     });
     each.collect()

@@ -86,9 +86,10 @@ fn paths_in(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
 fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
     let mut paths = Vec::new();
     for path in paths_in(directory)? {
-        match is_of_group(&path) {
-            true => paths.extend(paths_in(&path)?),
-            false => paths.push(path),
+        if is_of_group(&path) {
+            paths.extend(paths_in(&path)?)
+        } else {
+            paths.push(path)
         }
     }
     let mut entries = Vec::new();

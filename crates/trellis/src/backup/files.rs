@@ -50,9 +50,10 @@ impl BackupTarget {
     ) -> Result<Self, Failure> {
         if keep.is_some() && !destination.is_dir() {
             // The directory is not created, because that could hide a volume that is not mounted.
-            let cause = match destination.exists() || destination.to_str() == Some("-") {
-                true => "is not one",
-                false => "does not exist; create it first",
+            let cause = if destination.exists() || destination.to_str() == Some("-") {
+                "is not one"
+            } else {
+                "does not exist; create it first"
             };
             let reason = format!(
                 "--keep requires a directory, but {} {cause}",
@@ -63,9 +64,10 @@ impl BackupTarget {
         if destination.to_str() == Some("-") {
             return Ok(Self::Stdout);
         }
-        let path = match destination.is_dir() {
-            true => destination.join(file_name_at(utc::now_ms())),
-            false => destination.to_owned(),
+        let path = if destination.is_dir() {
+            destination.join(file_name_at(utc::now_ms()))
+        } else {
+            destination.to_owned()
         };
         if path.exists() && !force {
             let reason = format!(

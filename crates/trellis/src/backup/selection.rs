@@ -48,9 +48,10 @@ pub(super) fn choose_lineage(
         }
         [chosen] => chosen,
         [first, ..] => {
-            let remedy = match candidates.iter().all(|other| other.group == first.group) {
-                true => "name a file, or move the other clusters' backups away",
-                false => "select a shard with --group, or name a file",
+            let remedy = if candidates.iter().all(|other| other.group == first.group) {
+                "name a file, or move the other clusters' backups away"
+            } else {
+                "select a shard with --group, or name a file"
             };
             return Err(format!("backups of {}: {remedy}", describe(&candidates)));
         }

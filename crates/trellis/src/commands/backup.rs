@@ -52,11 +52,13 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     let target = BackupTarget::create(&args.file, args.force, args.keep)?;
     let is_stdout = matches!(target, BackupTarget::Stdout);
     let report = download(args, &args.admin.connect()?, None, target)?;
-    match args.json {
+    if is_stdout {
         // Standard output carries the backup, so the report goes to standard error.
-        _ if is_stdout => print_stderr(&summary::format_saved(&report)),
-        true => print(&format!("{report:#}\n")),
-        false => print(&summary::format_saved(&report)),
+        print_stderr(&summary::format_saved(&report));
+    } else if args.json {
+        print(&format!("{report:#}\n"));
+    } else {
+        print(&summary::format_saved(&report));
     }
     Ok(())
 }
@@ -195,13 +197,14 @@ fn download(
 fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
     let (name, mut reader) = open(source)?;
     // Retention goes by file name, so an old backup must not be named as a new one.
-    let mut target = match destination != Path::new("-") && destination.is_dir() {
-        true => BackupTarget::create(
+    let mut target = if destination != Path::new("-") && destination.is_dir() {
+        BackupTarget::create(
             &destination.join(files::file_name_at(reader.header().written_at_ms)),
             force,
             None,
-        ),
-        false => BackupTarget::create(destination, force, None),
+        )
+    } else {
+        BackupTarget::create(destination, force, None)
     }?;
     copy_blocks(&mut reader, &mut target, false, |error| {
         backup_failure(&name, &error)
@@ -260,9 +263,10 @@ fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
         trailer.as_ref(),
         bytes,
     );
-    match as_json {
-        true => print(&format!("{report:#}\n")),
-        false => print(&summary::format_info(&report)),
+    if as_json {
+        print(&format!("{report:#}\n"))
+    } else {
+        print(&summary::format_info(&report))
     }
     if is_complete {
         return Ok(());
@@ -275,12 +279,13 @@ fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
 fn verify(path: &Path, group: Option<u16>, as_json: bool) -> Result<(), Failure> {
     let report = with_latest(path, group, |file| verify_file(file, as_json))?;
     let name = report["file"].as_str().unwrap_or_default();
-    match as_json {
-        true => print(&format!("{report:#}\n")),
-        false => print(&format!(
+    if as_json {
+        print(&format!("{report:#}\n"))
+    } else {
+        print(&format!(
             "{name} is valid\n{}",
             summary::format_info(&report)
-        )),
+        ))
     }
     Ok(())
 }

@@ -35,12 +35,13 @@ pub(crate) fn run(
     let (_, settings) = load_settings(args)?;
     let dir = &settings.data_dir;
     let skip = |reason: String| {
-        match as_json {
-            true => print(&format!(
+        if as_json {
+            print(&format!(
                 "{:#}\n",
                 json!({ "recovered": false, "why": reason })
-            )),
-            false => print(&format!("nothing to do: {reason}\n")),
+            ))
+        } else {
+            print(&format!("nothing to do: {reason}\n"))
         }
         Ok(())
     };
@@ -79,9 +80,10 @@ pub(crate) fn run(
     report["refused"] = json!(refusal);
 
     let Some(requested) = give_up else {
-        match as_json {
-            true => print(&format!("{report:#}\n")),
-            false => print(&format_report(&report, dir)),
+        if as_json {
+            print(&format!("{report:#}\n"))
+        } else {
+            print(&format_report(&report, dir))
         }
         return Ok(());
     };
@@ -170,12 +172,13 @@ fn refusal_reason(
             .iter()
             .map(|(member, _)| member.name.as_str())
             .collect();
-        return Some(match names.is_empty() {
-            true => "this node is a majority by itself: start it".to_owned(),
-            false => format!(
+        return Some(if names.is_empty() {
+            "this node is a majority by itself: start it".to_owned()
+        } else {
+            format!(
                 "this node forms a majority with {}: start it, and no data is lost",
                 names.join(", ")
-            ),
+            )
         });
     }
     let has_newer_log =
@@ -268,14 +271,11 @@ fn format_report(report: &Value, dir: &Path) -> String {
             field("says")
         ));
     }
-    let advice = match report["has_lost_entries"] == true {
-        true => {
-            "This node has committed entries that its cluster has lost, so recover it even if other logs are newer"
-        }
-        false => {
-            "If other nodes survive, run this command on each. Recover one that has entries that the cluster has lost, \
+    let advice = if report["has_lost_entries"] == true {
+        "This node has committed entries that its cluster has lost, so recover it even if other logs are newer"
+    } else {
+        "If other nodes survive, run this command on each. Recover one that has entries that the cluster has lost, \
              and otherwise the one whose log ends with the highest term, then index"
-        }
     };
     lines.push_str(&match report["refused"].as_str() {
         Some(reason) => format!("recovery refused: {reason}\n"),

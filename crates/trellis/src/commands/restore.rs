@@ -41,12 +41,13 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let (_, settings) = load_settings(serve)?;
     if let Some(reason) = skip_reason(&settings, if_empty)? {
-        match as_json {
-            true => print(&format!(
+        if as_json {
+            print(&format!(
                 "{:#}\n",
                 json!({ "restored": false, "why": reason })
-            )),
-            false => print(&format!("nothing to do: {reason}\n")),
+            ))
+        } else {
+            print(&format!("nothing to do: {reason}\n"))
         }
         return Ok(());
     }
@@ -130,15 +131,16 @@ fn skip_reason(settings: &Settings, if_empty: bool) -> Result<Option<String>, Fa
         });
         if let Some((address, cluster)) = members_with_log.next() {
             let description = format!("{address} is a node of cluster {cluster}");
-            return match if_empty {
-                true => Ok(Some(format!("{description}, which this node can join"))),
-                false => Err(Failure::new(
+            return if if_empty {
+                Ok(Some(format!("{description}, which this node can join")))
+            } else {
+                Err(Failure::new(
                     Exit::Failed,
                     format!(
                         "{description}: stop all nodes of the old cluster first, or both clusters would run the same \
                          jobs; to test a restore alongside it, give this node a separate initial_members"
                     ),
-                )),
+                ))
             };
         }
         let unreachable = survey.iter().find_map(|(member, survey)| {

@@ -78,17 +78,15 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
         AccessFile::check(&token.entry)
             .map_err(|reason| Failure::new(Exit::Usage, format!("the token's entry{reason}")))?;
         fields["entry"] = token.entry.as_str().into();
-        print(&match as_json {
-            true => format!("{fields}\n"),
-            false => text + &token.entry,
+        print(&if as_json {
+            format!("{fields}\n")
+        } else {
+            text + &token.entry
         });
         return Ok(());
     }
     append(file, &token.entry)?;
-    print(&match as_json {
-        true => format!("{fields}\n"),
-        false => text,
-    });
+    print(&if as_json { format!("{fields}\n") } else { text });
     // The note goes to standard error, so that `TOKEN=$(trellis token create …)` captures only the token.
     print_stderr(&format!(
         "added the token to {}; nodes that read this file accept it within seconds\n",

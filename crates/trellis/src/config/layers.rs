@@ -89,13 +89,14 @@ fn merge_layers(
         let table: Table = text.parse().map_err(|error: toml::de::Error| {
             let before = error.span().and_then(|span| text.get(..span.start));
             let line = before.map_or(0, |before| before.matches('\n').count()) + 1;
-            let hint = match text
+            let hint = if text
                 .lines()
                 .nth(line - 1)
                 .is_some_and(|content| content.contains('\u{a0}'))
             {
-                true => " (the line contains a no-break space)",
-                false => "",
+                " (the line contains a no-break space)"
+            } else {
+                ""
             };
             ConfigError::new(
                 "--config",

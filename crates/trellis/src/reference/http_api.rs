@@ -170,9 +170,10 @@ fn paragraph(value: &Value) -> String {
 }
 
 fn name(name: &str, is_required: bool) -> String {
-    match is_required {
-        true => format!("`{name}` (required)"),
-        false => format!("`{name}`"),
+    if is_required {
+        format!("`{name}` (required)")
+    } else {
+        format!("`{name}`")
     }
 }
 

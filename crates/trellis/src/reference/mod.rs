@@ -49,9 +49,10 @@ fn one_line(text: &str) -> String {
 
 /// The text with a final period, which clap and utoipa omit from summaries.
 fn sentence(text: &str) -> String {
-    match text.is_empty() || text.ends_with('.') {
-        true => text.to_owned(),
-        false => format!("{text}."),
+    if text.is_empty() || text.ends_with('.') {
+        text.to_owned()
+    } else {
+        format!("{text}.")
     }
 }
 

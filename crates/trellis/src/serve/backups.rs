@@ -113,11 +113,12 @@ impl BackupSource {
 
         let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let name = status.name;
-        let check_disk_space = move || match node.cluster().status().short_of_disk.contains(&name) {
-            true => {
+        let check_disk_space = move || {
+            if node.cluster().status().short_of_disk.contains(&name) {
                 Err("it is low on disk space, and a running backup retains deleted jobs".to_owned())
+            } else {
+                Ok(())
             }
-            false => Ok(()),
         };
         let write = move || {
             // The backup proceeds even if the priority cannot be lowered.

@@ -63,9 +63,10 @@ pub(super) async fn run_until_stopped(
                 }
             },
             fatal = node.cluster().stopped() => {
-                return match fatal.is_removal() && control.settings.rejoin {
-                    true => removed::rejoin(node, &control.settings, &fatal, signals).await,
-                    false => Err(fatal_failure(&fatal)),
+                return if fatal.is_removal() && control.settings.rejoin {
+                    removed::rejoin(node, &control.settings, &fatal, signals).await
+                } else {
+                    Err(fatal_failure(&fatal))
                 };
             }
             () = control.rebuild_requested.notified() => {

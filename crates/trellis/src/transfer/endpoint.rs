@@ -52,9 +52,10 @@ impl<'a> Endpoint<'a> {
                 Err(error) => errors.push(format!("{address}: {error}")),
             }
         }
-        Err(match errors.is_empty() {
-            true => "the address is empty".to_owned(),
-            false => errors.join("; "),
+        Err(if errors.is_empty() {
+            "the address is empty".to_owned()
+        } else {
+            errors.join("; ")
         })
     }
 

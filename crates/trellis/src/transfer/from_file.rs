@@ -83,16 +83,17 @@ pub(crate) fn import(
     source
         .jobs
         .retain(|job| !earlier_runs.is_copied(job.header.job));
-    let (restore, lost) = match has_queues {
-        true => match plan_restore(args, &source, &mut target, &earlier_runs) {
+    let (restore, lost) = if has_queues {
+        match plan_restore(args, &source, &mut target, &earlier_runs) {
             // A dry run lists the backup even if the target would reject it. Scripts rely on that.
             Err(failure) if dry_run => (
                 None,
                 vec![format!("the import would be refused: {}", failure.message)],
             ),
             planned => planned.map_err(|failure| failure.context("nothing was imported"))?,
-        },
-        false => (None, source.losses_as_plain_jobs(&args.tubes)),
+        }
+    } else {
+        (None, source.losses_as_plain_jobs(&args.tubes))
     };
     drop(earlier_runs);
     let is_plain = |job: &&LoggedJob<BodyPosition>| {

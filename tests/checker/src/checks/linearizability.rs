@@ -192,9 +192,10 @@ impl<'a> SearchScope<'a> {
     fn groups(&self) -> Vec<GroupId> {
         let jobs = self.params.iter().map(|job| JobId(job.id).group());
         let jobs: BTreeSet<_> = jobs.collect();
-        match jobs.is_empty() {
-            true => self.run.groups.all().into(),
-            false => jobs.into_iter().collect(),
+        if jobs.is_empty() {
+            self.run.groups.all().into()
+        } else {
+            jobs.into_iter().collect()
         }
     }
 

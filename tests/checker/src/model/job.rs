@@ -472,12 +472,13 @@ impl Job {
             } => (
                 JobState::Reserved,
                 // An orphaned reservation ends with its grace period.
-                match context
+                if context
                     .run
                     .may_be_orphaned(holder, &context.groups, window.from, window.to)
                 {
-                    true => 0,
-                    false => from.saturating_sub(window.to),
+                    0
+                } else {
+                    from.saturating_sub(window.to)
                 },
                 until.saturating_sub(window.from),
             ),

@@ -244,9 +244,10 @@ impl Run {
                 && let Some(connection) = self.connections.get_mut(&op.connection)
             {
                 let faults = self.faults.iter();
-                let groups = match is_fault_free(faults, lease, op.invoked_at, op.completed_at) {
-                    true => self.groups.all().to_vec(),
-                    false => Vec::from_iter(self.groups.committed_by(op)),
+                let groups = if is_fault_free(faults, lease, op.invoked_at, op.completed_at) {
+                    self.groups.all().to_vec()
+                } else {
+                    Vec::from_iter(self.groups.committed_by(op))
                 };
                 // The operations are in order of invocation.
                 let lifetimes = groups.into_iter().map(|group| (group, op.invoked_at));

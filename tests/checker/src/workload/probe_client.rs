@@ -129,12 +129,11 @@ impl ProbeClient {
             return self.put(self.tubes[0].clone());
         }
         self.just_slept = !self.just_slept;
-        match self.just_slept {
-            true => self.sleep(200),
-            false => {
-                let timeout = Seconds(self.random.random_range(0..=1));
-                self.reserve(timeout)
-            }
+        if self.just_slept {
+            self.sleep(200)
+        } else {
+            let timeout = Seconds(self.random.random_range(0..=1));
+            self.reserve(timeout)
         }
     }
 

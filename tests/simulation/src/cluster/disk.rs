@@ -60,9 +60,10 @@ impl Disk for SimDisk {
     fn log_bytes_after(&self, index: Option<u64>) -> u64 {
         let last = self.log.index_range().map_or(0, |(_, last)| last);
         let entries = last.saturating_sub(index.unwrap_or(0));
-        match self.frequent_snapshots.load(Ordering::Relaxed) {
-            true => entries * LARGE_ENTRY_BYTES,
-            false => entries,
+        if self.frequent_snapshots.load(Ordering::Relaxed) {
+            entries * LARGE_ENTRY_BYTES
+        } else {
+            entries
         }
     }
 

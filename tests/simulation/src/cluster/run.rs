@@ -173,12 +173,11 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let mut nemesis = None;
     let complete = run_phases(config, &mut world, &load, &mut nemesis);
     clients.recorder.finish().map_err(describe_error)?;
-    let verdict = match complete {
-        true => {
-            let records = history::read_file(history_path).map_err(describe_error)?;
-            Some(check(records).map_err(|error| error.to_string())?)
-        }
-        false => None,
+    let verdict = if complete {
+        let records = history::read_file(history_path).map_err(describe_error)?;
+        Some(check(records).map_err(|error| error.to_string())?)
+    } else {
+        None
     };
     Ok(Outcome {
         seed,

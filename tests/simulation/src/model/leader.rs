@@ -149,9 +149,10 @@ impl World {
             leases.renew(incarnation, self.cluster_time());
         }
         let (expiry, min_applied_index) = leases.current(incarnation);
-        let expiry = match setup.drops(Rule::DeliveryLease) {
-            true => Timestamp(u64::MAX),
-            false => expiry,
+        let expiry = if setup.drops(Rule::DeliveryLease) {
+            Timestamp(u64::MAX)
+        } else {
+            expiry
         };
         let lease = (leadership.term, expiry);
         let node_state = &self.nodes[node];
@@ -279,22 +280,21 @@ impl World {
         let (machine, outcome) = apply::apply(&self.committed_machine, &entry, setup.dropped_rule)?;
         // Count the events that timers cause, by applying only a tick to a copy. They precede the events of the entry's
         // commands.
-        let timer_events = match self
+        let timer_events = if self
             .committed_machine
             .next_due()
             .is_some_and(|due| due <= entry.timestamp)
         {
-            true => {
-                let tick = Entry {
-                    timestamp: entry.timestamp,
-                    content: EntryContent::Leader(vec![LeaderCommand::Tick]),
-                };
-                Machine::clone(&self.committed_machine)
-                    .apply(&tick)
-                    .events
-                    .len()
-            }
-            false => 0,
+            let tick = Entry {
+                timestamp: entry.timestamp,
+                content: EntryContent::Leader(vec![LeaderCommand::Tick]),
+            };
+            Machine::clone(&self.committed_machine)
+                .apply(&tick)
+                .events
+                .len()
+        } else {
+            0
         };
         Arc::make_mut(&mut self.checker).on_committed(
             setup,
@@ -332,9 +332,10 @@ impl World {
             self.faults_left.elections -= 1;
         }
         self.term += 1;
-        let mut suffix = match self.nodes[source].log_diverged {
-            true => Default::default(),
-            false => self.nodes[source].suffix.clone(),
+        let mut suffix = if self.nodes[source].log_diverged {
+            Default::default()
+        } else {
+            self.nodes[source].suffix.clone()
         };
         suffix.truncate(kept);
         self.step_down(node);

@@ -213,9 +213,10 @@ impl World {
         client_state.half_closed = true;
         client_state.input_ended = input_ended;
         Arc::make_mut(&mut self.checker).on_half_closed(node, client, id);
-        match input_ended {
-            true => table.on_input_ended(id, node_state.now),
-            false => table.on_hang_up(id, node_state.now),
+        if input_ended {
+            table.on_input_ended(id, node_state.now)
+        } else {
+            table.on_hang_up(id, node_state.now)
         }
     }
 
@@ -250,9 +251,10 @@ impl World {
         if setup.drops(Rule::Immutable) {
             table.rebatch_on_resend();
         }
-        let resent = match setup.drops(Rule::ResendAll) {
-            true => Vec::new(),
-            false => table.inflight_batches(),
+        let resent = if setup.drops(Rule::ResendAll) {
+            Vec::new()
+        } else {
+            table.inflight_batches()
         };
         table.forwarder_awake = true;
         let resets_at_open = table.stream_resets();

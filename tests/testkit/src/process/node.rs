@@ -184,11 +184,12 @@ impl NodeProcess {
     pub fn wait_for_exit(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         let name = self.launch.name.clone();
         poll_until(timeout, Duration::from_millis(5), || {
-            match self.is_alive() {
-                true => Err(io::Error::other(format!(
+            if self.is_alive() {
+                Err(io::Error::other(format!(
                     "{name} did not exit within {timeout:?}"
-                ))),
-                false => Ok(()),
+                )))
+            } else {
+                Ok(())
             }
         })?;
         self.exit_status

@@ -85,9 +85,10 @@ impl Nodes {
     /// Starts one node without waiting for it. Its initial members are the current [`Self::members`], unless
     /// `list_initial_members` is false.
     pub fn start_node(&mut self, node: usize) {
-        let members = match self.list_initial_members {
-            true => self.members(),
-            false => Vec::new(),
+        let members = if self.list_initial_members {
+            self.members()
+        } else {
+            Vec::new()
         };
         self.launch(node).initial_members = members;
         self.nodes[node].start().expect("the node starts");

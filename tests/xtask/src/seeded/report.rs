@@ -77,11 +77,11 @@ impl Report {
             "commit": self.commit,
         });
         writeln!(self.results, "{line}")?;
-        match is_caught {
-            true => self.caught += 1,
-            false => self
-                .missed
-                .push(format!("{}: {}", patch.name, patch.description)),
+        if is_caught {
+            self.caught += 1
+        } else {
+            self.missed
+                .push(format!("{}: {}", patch.name, patch.description))
         }
         Ok(())
     }

@@ -153,9 +153,10 @@ impl Module<'_> {
             UseTree::Name(it) => (&it.ident, None),
             UseTree::Rename(it) => (&it.ident, Some(it.rename.to_string())),
         };
-        let target = match ident == "self" {
-            true => prefix.to_vec(),
-            false => join(prefix, ident),
+        let target = if ident == "self" {
+            prefix.to_vec()
+        } else {
+            join(prefix, ident)
         };
         if !is_reexport {
             self.references.insert(target.clone());

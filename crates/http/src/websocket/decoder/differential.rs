@@ -226,9 +226,10 @@ fn random_frames(rng: &mut StdRng) -> Vec<Vec<u8>> {
 
 fn random_ping_or_pong(rng: &mut StdRng) -> Vec<u8> {
     let opcode = pick(rng, &[PING, PONG]);
-    let length = match rng.random_ratio(1, 10) {
-        true => CONTROL_BYTES_MAX + rng.random_range(0..=1),
-        false => rng.random_range(0..10),
+    let length = if rng.random_ratio(1, 10) {
+        CONTROL_BYTES_MAX + rng.random_range(0..=1)
+    } else {
+        rng.random_range(0..10)
     };
     let payload = random_payload(rng, opcode, length);
     encode(rng, FINAL | opcode, &payload)

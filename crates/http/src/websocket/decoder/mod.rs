@@ -73,9 +73,10 @@ impl Decoder {
             // Memory is reserved only once the data arrives, so that a client cannot hold it by announcing a frame and
             // sending nothing.
             if start + count > UNBUDGETED_BYTES {
-                let size = match frame.is_final {
-                    true => start + frame.remaining,
-                    false => MESSAGE_BYTES_MAX,
+                let size = if frame.is_final {
+                    start + frame.remaining
+                } else {
+                    MESSAGE_BYTES_MAX
                 };
                 if message.permit.is_none() {
                     return Ok(DecodeResult::NeedMemory(size));
@@ -162,9 +163,10 @@ impl PartialMessage {
             Some(permit) => permit.attach(self.bytes.into()),
             None => Bytes::from(self.bytes),
         };
-        match self.is_text {
-            true => decode_text(bytes).map(Message::Text),
-            false => Ok(Message::Binary(bytes)),
+        if self.is_text {
+            decode_text(bytes).map(Message::Text)
+        } else {
+            Ok(Message::Binary(bytes))
         }
     }
 }

@@ -33,11 +33,12 @@ impl LinkService {
                 || with_machine(context, |machine| Lineage::local(machine, ours))
                     .is_some_and(|lineage| accepts(&lineage, theirs.halves()))
         });
-        match is_accepted {
-            true => Ok(()),
-            false => Err(Status::failed_precondition(
+        if is_accepted {
+            Ok(())
+        } else {
+            Err(Status::failed_precondition(
                 "this node is not sharded with the calling cluster",
-            )),
+            ))
         }
     }
 }

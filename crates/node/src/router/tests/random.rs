@@ -57,17 +57,16 @@ impl RandomScenario {
                 self.fixture.advance(ms);
             }
             (7, _) => self.move_empty_tube(),
-            (8, Some(worker)) => match is_frozen {
-                true => {
+            (8, Some(worker)) => {
+                if is_frozen {
                     println!("{worker} thaws");
                     self.fixture.unfreeze(worker);
-                }
-                false => {
+                } else {
                     let session_is_lost = self.random.random();
                     println!("{worker} freezes, its group gives up: {session_is_lost}");
                     self.fixture.freeze(worker, session_is_lost);
                 }
-            },
+            }
             (_, Some(_)) if is_frozen => {}
             (9, Some(worker)) => {
                 println!("{worker} loses its connection to the other group");

@@ -32,9 +32,10 @@ pub(super) enum SlotAction {
 impl Slot {
     /// Marks the slot's command as a claim and as a numbered write, if it is one.
     pub(super) fn wrap(&self, command: Command) -> Command {
-        let command = match self.is_claim {
-            true => Command::Claim(Box::new(command)),
-            false => command,
+        let command = if self.is_claim {
+            Command::Claim(Box::new(command))
+        } else {
+            command
         };
         match &self.tag {
             Some(tag) => Command::Numbered(Box::new(NumberedCommand {

@@ -40,9 +40,10 @@ impl SessionState {
         let elapsed = slot
             .waiting_since
             .map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-        let resume_at = match others_active {
-            true => now + (elapsed * THROTTLE_FACTOR).min(THROTTLE_MAX),
-            false => now,
+        let resume_at = if others_active {
+            now + (elapsed * THROTTLE_FACTOR).min(THROTTLE_MAX)
+        } else {
+            now
         };
         slot.kick_progress.throttled_until = Some(resume_at);
         slot.state = RequestState::Queued;

@@ -67,9 +67,10 @@ mod tests {
         loop {
             let chunk = progress.next_chunk_size(bound);
             requested.push((chunk, progress.delayed));
-            let available = match progress.delayed {
-                true => &mut delayed,
-                false => &mut buried,
+            let available = if progress.delayed {
+                &mut delayed
+            } else {
+                &mut buried
             };
             let count = chunk.min(*available);
             *available -= count;

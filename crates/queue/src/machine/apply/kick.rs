@@ -42,9 +42,12 @@ impl Machine {
             };
         };
         let count = self.kick_jobs(id, bound, kick_buried, out);
-        let remaining = self.tubes.get(id).map_or(0, |tube| match kick_buried {
-            true => tube.buried.len(),
-            false => tube.delayed.len(),
+        let remaining = self.tubes.get(id).map_or(0, |tube| {
+            if kick_buried {
+                tube.buried.len()
+            } else {
+                tube.delayed.len()
+            }
         });
         CommandReply::KickedChunk {
             count,

@@ -102,13 +102,15 @@ impl Machine {
             holder,
             deadline,
             sequence,
-            reserved_at: match self.has(Feature::UndeliveredReservations) {
-                true => self.meta.now,
-                false => Timestamp(0),
+            reserved_at: if self.has(Feature::UndeliveredReservations) {
+                self.meta.now
+            } else {
+                Timestamp(0)
             },
-            initial_ttr: match self.is_queue_with(tube, Feature::CurrentTimeout) {
-                true => ttr,
-                false => Seconds(0),
+            initial_ttr: if self.is_queue_with(tube, Feature::CurrentTimeout) {
+                ttr
+            } else {
+                Seconds(0)
             },
         };
         self.transition(id, state, |job| job.reserves = attempt);

@@ -31,9 +31,10 @@ impl Machine {
 
     /// Returns the error for a command on a queue that does not exist in this group.
     pub(super) fn missing_queue_error(&self, tube: &TubeName) -> QueueError {
-        match self.rejects_puts_to(tube) {
-            true => QueueError::WrongGroup,
-            false => QueueError::NoQueue,
+        if self.rejects_puts_to(tube) {
+            QueueError::WrongGroup
+        } else {
+            QueueError::NoQueue
         }
     }
 }

@@ -36,9 +36,10 @@ impl Machine {
             self.record_attempt(id, AttemptOutcome::Done);
             self.remove_message(
                 id,
-                match is_reserved {
-                    true => RemovalReason::Done,
-                    false => RemovalReason::Deleted,
+                if is_reserved {
+                    RemovalReason::Done
+                } else {
+                    RemovalReason::Deleted
                 },
             );
         } else {

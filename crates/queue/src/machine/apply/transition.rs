@@ -57,9 +57,10 @@ impl Machine {
                 self.returned_expired.push(id);
             }
         }
-        let ready_since = match self.has(Feature::ReadyTime) {
-            true => self.meta.now,
-            false => Timestamp(0),
+        let ready_since = if self.has(Feature::ReadyTime) {
+            self.meta.now
+        } else {
+            Timestamp(0)
         };
         if let Some(job) = self.jobs.get_mut(id) {
             update(job);

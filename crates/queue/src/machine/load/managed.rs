@@ -175,9 +175,12 @@ impl Machine {
             let fair = self
                 .managed(tube)
                 .is_some_and(|managed| managed.config.policy.per_key.fair);
-            let head = self.eligible_head(id).map(|ready_key| match fair {
-                true => ReadyKey { order, ..ready_key },
-                false => ready_key,
+            let head = self.eligible_head(id).map(|ready_key| {
+                if fair {
+                    ReadyKey { order, ..ready_key }
+                } else {
+                    ready_key
+                }
             });
             if let Some(message_group) = self.message_groups.get_mut(&id) {
                 message_group.head = head;

@@ -296,15 +296,15 @@ impl Machine {
         let tube = self.tube_by_name(name);
         let ready_set = tube.into_iter().flat_map(|tube| &tube.ready);
         let managed = tube.and_then(|tube| tube.managed.as_ref());
-        let keyed =
-            managed
-                .into_iter()
-                .flat_map(|managed| match managed.config.policy.per_key.ordered {
-                    true => managed
-                        .keyed_ready
-                        .range(..(MessageGroupId(1), ReadyKey::FIRST)),
-                    false => managed.keyed_ready.range(..),
-                });
+        let keyed = managed.into_iter().flat_map(|managed| {
+            if managed.config.policy.per_key.ordered {
+                managed
+                    .keyed_ready
+                    .range(..(MessageGroupId(1), ReadyKey::FIRST))
+            } else {
+                managed.keyed_ready.range(..)
+            }
+        });
         let all = ready_set.chain(keyed.map(|(_, ready_key)| ready_key));
         all.filter_map(|ready_key| Some((ready_key.job, self.jobs.get(ready_key.job)?.reserves)))
     }

@@ -141,9 +141,10 @@ impl Machine {
     pub fn oldest_ready(&self, tube: &TubeName) -> Option<Timestamp> {
         let tube = self.tube_by_name(tube)?;
         let since = tube.ready_times.earliest()?;
-        Some(match tube.is_paused() {
-            true => since,
-            false => since.max(tube.pause_until),
+        Some(if tube.is_paused() {
+            since
+        } else {
+            since.max(tube.pause_until)
         })
     }
 

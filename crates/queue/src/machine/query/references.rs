@@ -39,9 +39,10 @@ impl Machine {
     /// There are none once half of the allowed tubes exist. Before that, each node gets a share that leaves room for
     /// the tubes of entries that it has not applied yet.
     pub fn idle_references_allowed(&self) -> u64 {
-        match count(self.tubes.len()) < self.meta.tubes_max / 2 {
-            true => self.meta.tubes_max / 16,
-            false => 0,
+        if count(self.tubes.len()) < self.meta.tubes_max / 2 {
+            self.meta.tubes_max / 16
+        } else {
+            0
         }
     }
 }

@@ -49,9 +49,12 @@ fn policy() -> impl Strategy<Value = Policy> {
         max_retries: exhaustion.0,
         retry_delay: Seconds(1),
         dead_letter_queue: exhaustion.1,
-        exhausted: exhaustion.2.map(|bury| match bury {
-            true => ExhaustedAction::Bury,
-            false => ExhaustedAction::Drop,
+        exhausted: exhaustion.2.map(|bury| {
+            if bury {
+                ExhaustedAction::Bury
+            } else {
+                ExhaustedAction::Drop
+            }
         }),
         closed: exhaustion.3,
         messages_max: limits.0.map(|limit| limit * 4),

@@ -68,9 +68,10 @@ fn the_last_failure_outlasts_its_message_from_level_4() {
         for succeeds in [false, true, false, false] {
             fixture.send_message(client, "q", message("a"));
             let lease = fixture.lease_one(client, "q").unwrap();
-            match succeeds {
-                true => fixture.settle(client, "q", lease, Disposition::Ack),
-                false => fixture.fail_lease(client, "q", lease),
+            if succeeds {
+                fixture.settle(client, "q", lease, Disposition::Ack)
+            } else {
+                fixture.fail_lease(client, "q", lease)
             };
         }
         let failure = fixture.machine.last_failure(&name("q"));

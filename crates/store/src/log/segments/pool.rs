@@ -251,9 +251,10 @@ impl PoolContext {
                 state.is_creating = true;
                 let number = state.allocate_file_number();
                 drop(state);
-                let created = match self.has_free_space() {
-                    true => Segment::create_zeroed(self.spec(number), self.segment_sectors),
-                    false => Err(io::ErrorKind::StorageFull.into()),
+                let created = if self.has_free_space() {
+                    Segment::create_zeroed(self.spec(number), self.segment_sectors)
+                } else {
+                    Err(io::ErrorKind::StorageFull.into())
                 };
                 state = self.state.lock();
                 state.is_creating = false;

@@ -42,9 +42,10 @@ impl SegmentScan {
     /// Checks that the file has a length with which a segment can have been created, because a crash never changes it.
     /// The segment size depends on the volume, so it need not be the `configured` one.
     pub(super) fn check_length(&self, configured: usize) -> io::Result<()> {
-        let unit = match configured.is_multiple_of(MIB) {
-            true => MIB as u64,
-            false => SECTOR_BYTES as u64,
+        let unit = if configured.is_multiple_of(MIB) {
+            MIB as u64
+        } else {
+            SECTOR_BYTES as u64
         };
         let bytes = self.segment.path.metadata()?.len();
         // A write that is larger than a segment has a file of exactly its size.
@@ -52,12 +53,13 @@ impl SegmentScan {
             writes.first == writes.last
                 && u64::from(writes.end_sector) * SECTOR_BYTES as u64 == bytes
         });
-        match bytes >= unit && (bytes.is_multiple_of(unit) || is_one_large_write) {
-            true => Ok(()),
-            false => Err(codec::invalid_data(format!(
+        if bytes >= unit && (bytes.is_multiple_of(unit) || is_one_large_write) {
+            Ok(())
+        } else {
+            Err(codec::invalid_data(format!(
                 "{} has {bytes} bytes, which is not the length of a segment",
                 self.segment.name()
-            ))),
+            )))
         }
     }
 }

@@ -46,9 +46,10 @@ impl ApiPortSettings {
             let expected = format!(
                 "off, or an address other than {other}, which this node already listens on"
             );
-            return match is_default {
-                true => Ok(None),
-                false => Err(ConfigError::new("api_listen", address, expected)),
+            return if is_default {
+                Ok(None)
+            } else {
+                Err(ConfigError::new("api_listen", address, expected))
             };
         }
         let token_policy = match config.api_auth.as_str() {

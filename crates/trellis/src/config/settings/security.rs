@@ -86,15 +86,16 @@ impl SecuritySettings {
                 ));
             }
         };
-        let client_tls = match listen
+        let client_tls = if listen
             .iter()
             .any(|listen| matches!(listen, ListenAddress::Tls(_)))
         {
-            true => Some((
+            Some((
                 required_dir("tls_dir", &config.tls_dir)?,
                 client_certificates,
-            )),
-            false => None,
+            ))
+        } else {
+            None
         };
         let port_tls =
             |keys: [&str; 2], text: &str, port_dir: &Path| match parse_tls_mode(keys[0], text)? {

@@ -18,9 +18,10 @@ pub(crate) fn check(frame: &[u8]) {
                     duplications: 1,
                     message_id: 2,
                 };
-                let response = match request.action.is_push() {
-                    true => encoding.encode_response(&request, &Ok(Success::Pushed(2))),
-                    false => encoding.encode_response(&request, &Err("no".to_owned())),
+                let response = if request.action.is_push() {
+                    encoding.encode_response(&request, &Ok(Success::Pushed(2)))
+                } else {
+                    encoding.encode_response(&request, &Err("no".to_owned()))
                 };
                 let reply = format.reply(&response.expect("no body")).expect("a reply");
                 assert_eq!(

@@ -76,12 +76,12 @@ fn stays<'a>(trace: &ScenarioTrace<'_>, message: &'a MessageTrace<'a>) -> Vec<Qu
 impl QueueStay<'_> {
     /// Whether this stay must end before `other` can be delivered.
     fn blocks(&self, other: &Self) -> bool {
-        let earlier = match self.moved && other.moved {
-            true => self
-                .message
+        let earlier = if self.moved && other.moved {
+            self.message
                 .acknowledged_at
-                .is_some_and(|sent| sent < other.message.send_started_at),
-            false => self.arrival.1 < other.arrival.0,
+                .is_some_and(|sent| sent < other.message.send_started_at)
+        } else {
+            self.arrival.1 < other.arrival.0
         };
         // A delayed message does not block its key until it is due.
         earlier

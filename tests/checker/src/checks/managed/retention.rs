@@ -56,9 +56,10 @@ pub(super) fn check_no_late_delivery(
         };
         coverage.add_managed("deliveries checked against retention", 1);
         let earliest = observed.received_at.saturating_sub(LATENCY);
-        let granted = match is_healthy(trace, earliest, observed.received_at) {
-            true => earliest.max(observed.delivery.from),
-            false => observed.delivery.from,
+        let granted = if is_healthy(trace, earliest, observed.received_at) {
+            earliest.max(observed.delivery.from)
+        } else {
+            observed.delivery.from
         };
         if granted > expiry {
             let description = "a message was delivered after its retention period";

@@ -53,9 +53,10 @@ pub(super) fn check_url_changes(
                     "URL changes of schedules, unacknowledged",
                     (!acknowledged).into(),
                 );
-                match acknowledged {
-                    true => current = change,
-                    false => uncertain.push(change),
+                if acknowledged {
+                    current = change
+                } else {
+                    uncertain.push(change)
                 }
             }
             Event::UrlRun { body, url, stored } => {

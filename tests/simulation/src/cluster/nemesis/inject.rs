@@ -316,9 +316,10 @@ impl Nemesis {
     /// Chooses how many unsynced appends survive a power cut: usually none, and sometimes a random prefix.
     fn choose_kept_appends(&mut self, world: &World, index: usize) -> usize {
         let unsynced = world.hosts[index].dir.log.unsynced_appends();
-        match self.random.random_bool(0.4) {
-            true => self.random.random_range(0..=unsynced),
-            false => 0,
+        if self.random.random_bool(0.4) {
+            self.random.random_range(0..=unsynced)
+        } else {
+            0
         }
     }
 

@@ -33,9 +33,10 @@ impl Net {
                 return Err(reset_error());
             }
             if socket.received.is_empty() {
-                return match socket.fin_received {
-                    true => Ok(0),
-                    false => Err(io::ErrorKind::WouldBlock.into()),
+                return if socket.fin_received {
+                    Ok(0)
+                } else {
+                    Err(io::ErrorKind::WouldBlock.into())
                 };
             }
             let count = socket.received.len().min(max);

@@ -158,9 +158,10 @@ impl<P: Environment> ScenarioContext<P> {
             .unwrap_or_default();
         DeliveryPlan {
             delivery: deliveries.len() - 1,
-            action: match plan.poison {
-                true => Action::Fail,
-                false => plan.script.get(earlier).copied().unwrap_or(Action::Ack),
+            action: if plan.poison {
+                Action::Fail
+            } else {
+                plan.script.get(earlier).copied().unwrap_or(Action::Ack)
             },
             work_time: Duration::from_millis(plan.work_ms),
             slow: plan.slow && earlier == 0,
@@ -249,16 +250,17 @@ impl<P: Environment> ScenarioContext<P> {
         allowed_codes: &[&str],
     ) -> Result<Response, String> {
         let response = self.send_retrying(&request).await;
-        match response.status < 300
+        if response.status < 300
             || allowed_codes
                 .iter()
                 .any(|code| response.body["code"] == *code)
         {
-            true => Ok(response),
-            false => Err(format!(
+            Ok(response)
+        } else {
+            Err(format!(
                 "{} was refused: {}",
                 request.method_and_path, response.body
-            )),
+            ))
         }
     }
 
@@ -271,12 +273,13 @@ impl<P: Environment> ScenarioContext<P> {
         let request = request.header("idempotency-key", &self.name(field));
         let first = self.expect_ok(request.clone(), &[]).await?.body;
         let second = self.expect_ok(request.clone(), &[]).await?.body;
-        match first[field].is_string() && first[field] == second[field] {
-            true => Ok(()),
-            false => Err(format!(
+        if first[field].is_string() && first[field] == second[field] {
+            Ok(())
+        } else {
+            Err(format!(
                 "{} returned {first}, and {second} when it was repeated",
                 request.method_and_path
-            )),
+            ))
         }
     }
 

@@ -24,10 +24,11 @@ pub(super) async fn run<P: Environment>(
     let response = context.expect_ok(request.json(&batch), &[]).await?.body;
     context.record(Event::UnplannedSends { messages: 1 });
     let accepted = [0, 1, 2].map(|index| response["messages"][index]["id"].is_string());
-    match accepted == [false, false, true] {
-        true => Ok(()),
-        false => Err(format!(
+    if accepted == [false, false, true] {
+        Ok(())
+    } else {
+        Err(format!(
             "a batch whose first message is too large gave {response}"
-        )),
+        ))
     }
 }

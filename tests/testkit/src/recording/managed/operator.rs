@@ -350,9 +350,10 @@ impl<P: Environment> Operator<'_, P> {
         mut action: Value,
         allowed_codes: &[&str],
     ) -> Result<Response, String> {
-        let filter = match action["action"] == "retry" {
-            true => json!({"all": true, "state": "dead"}),
-            false => json!({"all": true}),
+        let filter = if action["action"] == "retry" {
+            json!({"all": true, "state": "dead"})
+        } else {
+            json!({"all": true})
         };
         action["selection"] = self.select(queue, &filter).await?.into();
         self.context

@@ -318,12 +318,13 @@ impl<P: Environment> Client<'_, P> {
         let response = self
             .call("DeleteMessage", delete, "ReceiptHandleIsInvalid")
             .await?;
-        match response["__type"].is_string() || self.backlog(queue).await? == 0 {
-            true => Ok(()),
-            false => Err(format!(
+        if response["__type"].is_string() || self.backlog(queue).await? == 0 {
+            Ok(())
+        } else {
+            Err(format!(
                 "the late receipt handle {} did not delete its message",
                 handles[0]
-            )),
+            ))
         }
     }
 

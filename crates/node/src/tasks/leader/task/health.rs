@@ -62,8 +62,9 @@ fn fault_commands(faults: &Faults, machine: &Machine) -> Vec<LeaderCommand> {
     }
     let own = faults.queues.iter().filter(|name| machine.is_queue(name));
     let commands: Vec<_> = own.cloned().map(LeaderCommand::RecordQueueFault).collect();
-    match faults.cluster || (!machine.has(Feature::QueueFaults) && !commands.is_empty()) {
-        true => vec![LeaderCommand::RecordFault],
-        false => commands,
+    if faults.cluster || (!machine.has(Feature::QueueFaults) && !commands.is_empty()) {
+        vec![LeaderCommand::RecordFault]
+    } else {
+        commands
     }
 }

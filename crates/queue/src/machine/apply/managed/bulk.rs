@@ -72,9 +72,10 @@ impl Machine {
     /// queues.
     fn arrival_rank(&self, id: JobId, queue: TubeId) -> Option<(bool, u64)> {
         let job = self.jobs.get(id)?;
-        match job.tube == queue {
-            true => Some((false, job.order)),
-            false => Some((true, self.attributes.get(&id)?.arrival?.sequence)),
+        if job.tube == queue {
+            Some((false, job.order))
+        } else {
+            Some((true, self.attributes.get(&id)?.arrival?.sequence))
         }
     }
 
@@ -119,9 +120,10 @@ impl Machine {
     /// Returns the source queue of a dead letter, if it exists and is not closed. From feature level 4, a recreated
     /// queue of the same name counts as the source.
     fn redrive_target(&self, id: JobId) -> Option<TubeId> {
-        let source = match self.has(Feature::RedriveByName) {
-            true => self.queue_named(&self.attributes.get(&id)?.dead_letter.as_ref()?.queue)?,
-            false => self.dead_letter_source(id)?,
+        let source = if self.has(Feature::RedriveByName) {
+            self.queue_named(&self.attributes.get(&id)?.dead_letter.as_ref()?.queue)?
+        } else {
+            self.dead_letter_source(id)?
         };
         (!self.managed(source)?.config.policy.closed).then_some(source)
     }

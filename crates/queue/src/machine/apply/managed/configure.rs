@@ -108,9 +108,10 @@ impl Machine {
             annotations: Bytes::copy_from_slice(&command.annotations),
             deleting: false,
         };
-        match config.may_have_consumer() {
-            true => self.queues_with_consumers.insert(tube),
-            false => self.queues_with_consumers.remove(&tube),
+        if config.may_have_consumer() {
+            self.queues_with_consumers.insert(tube)
+        } else {
+            self.queues_with_consumers.remove(&tube)
         };
         let dead_letter_queue = config.policy.dead_letter_queue.clone();
         if old_config.is_none() {
@@ -162,9 +163,10 @@ impl Machine {
 
     /// A tube that has had jobs buries exhausted messages, so that converting it loses none. A new queue drops them.
     fn default_exhausted_action(&self, tube: TubeId) -> ExhaustedAction {
-        match self.tubes.get(tube).is_some_and(|tube| tube.total_jobs > 0) {
-            true => ExhaustedAction::Bury,
-            false => ExhaustedAction::Drop,
+        if self.tubes.get(tube).is_some_and(|tube| tube.total_jobs > 0) {
+            ExhaustedAction::Bury
+        } else {
+            ExhaustedAction::Drop
         }
     }
 

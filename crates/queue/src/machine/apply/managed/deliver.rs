@@ -261,9 +261,10 @@ impl Machine {
             hash,
             DedupRecord {
                 fingerprint,
-                expires_at: match self.has(Feature::PullKeyWindow) {
-                    true => self.meta.now.after_ms(limits::IDEMPOTENCY_WINDOW_MS),
-                    false => last_deadline.after_ms(PULL_DEDUP_GRACE_MS),
+                expires_at: if self.has(Feature::PullKeyWindow) {
+                    self.meta.now.after_ms(limits::IDEMPOTENCY_WINDOW_MS)
+                } else {
+                    last_deadline.after_ms(PULL_DEDUP_GRACE_MS)
                 },
                 messages,
                 waiter: None,
@@ -318,8 +319,5 @@ impl Machine {
 
 /// Returns the holder of a pull's reservations. A lease belongs to no session, which the default session ID represents.
 fn holder_for(lease: bool, session: SessionId) -> SessionId {
-    match lease {
-        true => SessionId::default(),
-        false => session,
-    }
+    if lease { SessionId::default() } else { session }
 }

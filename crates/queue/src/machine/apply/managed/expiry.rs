@@ -92,9 +92,10 @@ impl Machine {
         };
         let entry = (self.retention_start(job).unwrap_or_default(), job);
         if let Some(age_index) = self.age_index_mut(tube) {
-            match present {
-                true => age_index.messages.insert(entry),
-                false => age_index.messages.remove(&entry),
+            if present {
+                age_index.messages.insert(entry)
+            } else {
+                age_index.messages.remove(&entry)
             };
         }
         self.set_expiry_timer(tube);

@@ -122,9 +122,10 @@ impl Machine {
     /// Returns the timer index for this tube's reservations. From feature level 3, queues have their own, because their
     /// timeouts need the leader's confirmation.
     pub(crate) fn deadline_index(&mut self, tube: TubeId) -> &mut BTreeSet<(Timestamp, JobId)> {
-        match self.is_queue_with(tube, Feature::ExcusedFaults) {
-            true => &mut self.timers.delivery_timeouts,
-            false => &mut self.timers.ttr,
+        if self.is_queue_with(tube, Feature::ExcusedFaults) {
+            &mut self.timers.delivery_timeouts
+        } else {
+            &mut self.timers.ttr
         }
     }
 

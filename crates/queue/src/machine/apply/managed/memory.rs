@@ -60,9 +60,10 @@ impl Machine {
             .jobs
             .len()
             .saturating_add(self.counts.extra_job_equivalents);
-        match self.has(Feature::MemoryAccounting) {
-            true => self.has_free_bytes(bytes, purpose),
-            false => used.saturating_add(items) < self.meta.jobs_max,
+        if self.has(Feature::MemoryAccounting) {
+            self.has_free_bytes(bytes, purpose)
+        } else {
+            used.saturating_add(items) < self.meta.jobs_max
         }
     }
 
@@ -129,9 +130,10 @@ impl Machine {
 
     /// Like [`Self::failure_bytes_in`], for a job that exists.
     pub(crate) fn failure_bytes_of(&self, job: JobId, tube: TubeId) -> u64 {
-        match self.defers_failure_memory(job, tube) {
-            true => 0,
-            false => self.failure_bytes_in(tube),
+        if self.defers_failure_memory(job, tube) {
+            0
+        } else {
+            self.failure_bytes_in(tube)
         }
     }
 
@@ -145,9 +147,10 @@ impl Machine {
     /// Returns the memory that a job must still reserve before it gets attributes.
     pub(super) fn deferred_failure_bytes(&self, job: JobId) -> u64 {
         let tube = self.jobs.get(job).map(|job| job.tube);
-        match tube.is_some_and(|tube| self.defers_failure_memory(job, tube)) {
-            true => FAILURE_BYTES,
-            false => 0,
+        if tube.is_some_and(|tube| self.defers_failure_memory(job, tube)) {
+            FAILURE_BYTES
+        } else {
+            0
         }
     }
 

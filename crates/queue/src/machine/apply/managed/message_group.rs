@@ -123,9 +123,12 @@ impl Machine {
                 Some(_) if fair => self.next_order(tube),
                 _ => 0,
             };
-            let new_head = first.map(|ready_key| match fair {
-                true => ReadyKey { order, ..ready_key },
-                false => ready_key,
+            let new_head = first.map(|ready_key| {
+                if fair {
+                    ReadyKey { order, ..ready_key }
+                } else {
+                    ready_key
+                }
             });
             if self
                 .message_groups

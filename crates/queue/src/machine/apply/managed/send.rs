@@ -152,9 +152,10 @@ impl Machine {
             Err(error) => return SendOutcome::Refused(error),
             Ok(()) => {}
         }
-        let trailer_bytes = match self.has(Feature::Sqs) {
-            true => message.trailer_bytes.min(body_bytes),
-            false => 0,
+        let trailer_bytes = if self.has(Feature::Sqs) {
+            message.trailer_bytes.min(body_bytes)
+        } else {
+            0
         };
         let attributes = Attributes {
             labels: message.labels.clone(),
@@ -195,11 +196,12 @@ impl Machine {
             self.insert_message_dedup(hash, dedup, id);
         }
         let order = self.order_number(tube, message.position);
-        let state = match imported.is_some_and(|import| import.buried) {
-            true => JobState::Buried {
+        let state = if imported.is_some_and(|import| import.buried) {
+            JobState::Buried {
                 sequence: self.allocate_sequence(),
-            },
-            false => match message
+            }
+        } else {
+            match message
                 .keeps_key_order
                 .then(|| self.last_delay_in_message_group(id))
                 .flatten()
@@ -210,7 +212,7 @@ impl Machine {
                     until: until.max(self.meta.now.after_ms(message.delay_ms)),
                 },
                 None => self.ready_or_delayed(message.delay_ms),
-            },
+            }
         };
         if let Some(imported) = imported {
             self.import_failures(id, imported, message.delay_ms);
@@ -220,11 +222,12 @@ impl Machine {
         } else {
             None
         };
-        let ttr = match self.has(Feature::CurrentTimeout) {
-            true => own_ttr
+        let ttr = if self.has(Feature::CurrentTimeout) {
+            own_ttr
                 .or(imported.and_then(|import| import.timeout))
-                .unwrap_or(FOLLOWS_QUEUE),
-            false => self.processing_timeout(tube),
+                .unwrap_or(FOLLOWS_QUEUE)
+        } else {
+            self.processing_timeout(tube)
         };
         let delay = Seconds(u32::try_from(message.delay_ms.div_ceil(1_000)).unwrap_or(u32::MAX));
         let new_job = NewJob {
@@ -290,9 +293,10 @@ impl Machine {
         let Some(managed) = self.managed(tube) else {
             return order.unwrap_or(job.0);
         };
-        let needs_number = match self.has(Feature::ArrivalOrder) {
-            true => managed.counters.last_order >= job.0,
-            false => managed.config.policy.per_key.fair && self.message_group_of(job).is_none(),
+        let needs_number = if self.has(Feature::ArrivalOrder) {
+            managed.counters.last_order >= job.0
+        } else {
+            managed.config.policy.per_key.fair && self.message_group_of(job).is_none()
         };
         self.update_totals(tube, |totals| {
             totals.sent = totals.sent.saturating_add(1);

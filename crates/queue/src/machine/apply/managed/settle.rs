@@ -136,9 +136,10 @@ impl Machine {
                 priority,
             } => {
                 let keeps_position = self.is_fifo(tube) && self.message_group_of(id).is_some();
-                let position = match keeps_position {
-                    true => None,
-                    false => self.order_number(tube, *position),
+                let position = if keeps_position {
+                    None
+                } else {
+                    self.order_number(tube, *position)
                 };
                 let update = |job: &mut Job| {
                     job.releases = job.releases.saturating_add(1);

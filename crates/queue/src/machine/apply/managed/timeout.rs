@@ -32,9 +32,10 @@ impl Machine {
     /// from the TTR of a put. A message created below level 3 therefore gets the longer of its TTR and the current
     /// timeout.
     pub(super) fn pull_timeout(&self, job: &Job) -> Seconds {
-        match job.id.0 < self.meta.first_level_3_job {
-            true => job.ttr.max(self.processing_timeout(job.tube)),
-            false => self.ttr_of(job),
+        if job.id.0 < self.meta.first_level_3_job {
+            job.ttr.max(self.processing_timeout(job.tube))
+        } else {
+            self.ttr_of(job)
         }
     }
 
